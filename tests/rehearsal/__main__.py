@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from tests.rehearsal import sandbox
-from tests.rehearsal.events import ETCD_EVENTS, EVENTS, UPGRADE
+from tests.rehearsal.events import ETCD_EVENTS, EVENTS, NEED_LAST_RELEASE, OWN_CLUSTERS
 from tests.rehearsal.image import build_image
 from tests.rehearsal.programs import Failure
 from tests.rehearsal.runner import rehearse
@@ -24,6 +24,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--package", type=Path, metavar="WHEEL", help="deploy this wheel instead of one of this clone")
     parser.add_argument("--megabytes", type=int, default=200, metavar="N", help="the size of the data (default: 200)")
     parser.add_argument("--calm", action="store_true", help="lengthen the election timeouts, for a busy machine")
+    parser.add_argument("--timed", action="store_true", help="fail if writes pause for too long, for a quiet machine")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_intermixed_args(arguments)
     if unknown := [name for name in options.events if name not in EVENTS]:
@@ -37,15 +38,24 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     return options
 
 
+def by_cluster(chosen: list[str]) -> list[list[str]]:
+    """Return the events of each cluster."""
+    parts: list[list[str]] = [[]]
+    for name in chosen:
+        if name in OWN_CLUSTERS:
+            parts.append([name])
+        elif name not in ETCD_EVENTS:
+            parts[-1].append(name)
+    parts.append([name for name in chosen if name in ETCD_EVENTS])
+    return [part for part in parts if part]
+
+
 def rehearse_each_cluster(options: argparse.Namespace) -> int:
     chosen = options.events or list(EVENTS)
-    events = [name for name in chosen if name not in ETCD_EVENTS]
-    on_etcd = [name for name in chosen if name in ETCD_EVENTS]
-    upgrade = events.index(UPGRADE) if UPGRADE in events else len(events)
-    settings = [f"--megabytes={options.megabytes}", *["--calm"] * options.calm]
-    for part in filter(None, (events[:upgrade], events[upgrade:], on_etcd)):
-        if part[0] == UPGRADE:
-            collect_released_wheels()
+    if NEED_LAST_RELEASE.intersection(chosen):
+        collect_released_wheels()
+    settings = [f"--megabytes={options.megabytes}", *["--calm"] * options.calm, *["--timed"] * options.timed]
+    for part in by_cluster(chosen):
         if code := sandbox.run_inside(sys.executable, "-m", "tests.rehearsal", "--inside", *settings, *part):
             return code
     return 0
@@ -59,7 +69,7 @@ def main(arguments: list[str]) -> int:
         signal.signal(number, signal.default_int_handler)
     try:
         if options.inside:
-            rehearse(options.events, megabytes=options.megabytes, is_calm=options.calm)
+            rehearse(options.events, megabytes=options.megabytes, is_calm=options.calm, is_timed=options.timed)
             return 0
         with sandbox.prepared():
             build_image()

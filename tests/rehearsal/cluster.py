@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import httpx
 
 from tests.rehearsal.clients import Clients
+from tests.rehearsal.deployment import accept_host_key
 from tests.rehearsal.hosts import Host
 from tests.rehearsal.programs import Failure, require, wait_until
 from tests.rehearsal.services import Service
@@ -23,6 +27,9 @@ class Cluster:
         self.hosts = hosts
         self.services = self.read_services()
         """The services that must keep running, as they were at the last check."""
+        self.vault: Host | None = None
+        """The machine for the copies of the backups, once an event has set it up."""
+        self._new_ids = itertools.count(max(hosts) + 1)
         self._addresses = [host.address for host in hosts.values()]
         self.clients = Clients(self.store)
 
@@ -46,6 +53,21 @@ class Cluster:
         """Announce that the present event starts the services of these nodes anew."""
         for node in nodes:
             del self.services[node]
+
+    def new_host(self) -> tuple[int, Host]:
+        """Boot an empty machine, and return it with the id that its node will get."""
+        node = next(self._new_ids)
+        host = Host(f"n{node}", node)
+        accept_host_key(self.operator, host)
+        return node, host
+
+    @contextmanager
+    def also_serving(self, host: Host) -> Iterator[None]:
+        """Let the clients use a further machine for a while."""
+        self._addresses.append(host.address)
+        yield
+        with self.clients.resting():
+            self._addresses.remove(host.address)
 
     def replace_host(self, old: int, new: int, host: Host) -> None:
         """Put a node in the place of another one, for the clients too."""

@@ -1,4 +1,4 @@
-"""Deploys the cluster: with the two commands of the README, or as the manual of the last release did."""
+"""Deploys the cluster: with the two commands of the README, or by hand, as the manual of 0.4.0 did."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ APPLY: Final = "raftctl cluster apply --yes"
 CREATE_TOKEN: Final = "raftctl token create write shop"
 SHORT_PATH: Final = "Defaults secure_path=/sbin:/bin:/usr/sbin:/usr/bin\n"
 """As in the RHEL family, sudo does not search /usr/local/bin."""
-RELEASED_MANUAL: Final = """
+BY_HAND: Final = """
 sudo /usr/bin/python3 -m venv /opt/raft
 sudo /opt/raft/bin/pip install --quiet --no-index --find-links wheels raftctl
 sudo useradd --system raft
@@ -53,9 +53,9 @@ def accept_host_key(operator: Shell, host: Host) -> None:
     operator.type(f"ssh-keyscan {host.address} >>.ssh/known_hosts")
 
 
-def deploy(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
+def deploy(operator: Shell, hosts: dict[int, Host], *, is_calm: bool, wheels: Path = WHEELS) -> float:
     """Form the cluster `NAME`, and return how many seconds that took. The clients' token is in `shop.token`."""
-    install_raftctl(operator, WHEELS)
+    install_raftctl(operator, wheels)
     began = time.monotonic()
     create, apply = documented()
     operator.type(create)
@@ -66,11 +66,15 @@ def deploy(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
 
 
 def deploy_last_release(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
-    """Do the same with the last release, by the commands of its manual."""
+    return deploy(operator, hosts, is_calm=is_calm, wheels=RELEASED_WHEELS)
+
+
+def deploy_by_hand(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> float:
+    """Deploy the last release without `cluster apply`."""
 
     def set_up(node: int) -> None:
         operator.type(f"scp -r wheels {NAME}-{node} {hosts[node].address}:")
-        for line in RELEASED_MANUAL.strip().splitlines():
+        for line in BY_HAND.strip().splitlines():
             operator.type_on(hosts[node], line)
 
     install_raftctl(operator, RELEASED_WHEELS)

@@ -4,20 +4,24 @@ The rehearsal boots four Debian 12 hosts in namespaces, each with systemd, sshd 
 one of them, a user with sudo deploys a wheel to the other three, with the README's commands and without
 the calls that only Linux has. The cluster has TLS, default timeouts and 200 MB of data. Three clients
 write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
-timers, a revocation, a renewal, reboots, slow, hanging and full disks, a narrow link, and a replaced machine.
+timers, a revocation, a renewal, reboots, slow, hanging and full disks, a narrow link, a removed and a replaced
+machine, two operators, a wrong setting, a version that does not start, and a restore from a copied backup.
 The cluster loses its majority early, so nearly all of that happens on a recovered cluster. The clients
 rest until the survivor is back, and during a restore.
 
-A second cluster begins on the last release, and is adopted and upgraded. A third cluster is Debian's
-etcd service, which is rebuilt, restarted and restored under the same clients and a watcher.
+A second cluster begins on the last release, and is upgraded and downgraded. A third one is set up by
+hand, and adopted. The last is Debian's etcd service, which is rebuilt, restarted and restored
+under the same clients and a watcher.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its
-retries. The pauses are not asserted. `build/rehearsal/` keeps the commands, their output and the
+retries. It marks a pause beyond `PAUSES_MAX_S`, which fails the event only with `--timed`.
+`build/rehearsal/` keeps the commands, their output and the
 journals. To add an event, write a function in `tests/rehearsal/events/` and list it in `EVENTS`.
 
 Each command and each hint is typed once, and must exit as documented. After each event, this must hold:
 
-- No acknowledged write is missing. No client got a stale value, or an error that it may not retry.
+- No acknowledged write is missing. No client got a stale value, or an error that it may not retry,
+  such as a refusal of its token.
 - According to systemd, no service has exited or restarted, unless the event asked for that.
 - The digests of all nodes are equal, and `doctor` finds no problem.
 """
@@ -32,10 +36,10 @@ from typing import Final
 
 from tests.rehearsal.checks import problems_of
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import deploy, deploy_last_release
+from tests.rehearsal.deployment import deploy
 from tests.rehearsal.etcd.cluster import EtcdCluster
 from tests.rehearsal.etcd.deployment import deploy_etcd
-from tests.rehearsal.events import ETCD_EVENTS, EVENTS, UPGRADE
+from tests.rehearsal.events import ETCD_EVENTS, EVENTS, OWN_CLUSTERS, PAUSES_MAX_S
 from tests.rehearsal.hosts import Host, create_network
 from tests.rehearsal.programs import Failure, require
 from tests.rehearsal.shell import Shell
@@ -45,12 +49,12 @@ LOGS: Final = ROOT / "build/rehearsal"
 ROW: Final = "{:<18}{:>8}{:>8}{:>15}{:>7}  {}"
 
 
-def rehearse(events: list[str], *, megabytes: int, is_calm: bool) -> None:
+def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool) -> None:
     """Stop at the first event that fails, because the later ones need a healthy cluster."""
     if events[0] in ETCD_EVENTS:
         logs, form, kind = LOGS / "etcd", deploy_etcd, EtcdCluster
-    elif events[0] == UPGRADE:
-        logs, form, kind = LOGS / UPGRADE, deploy_last_release, Cluster
+    elif events[0] in OWN_CLUSTERS:
+        logs, form, kind = LOGS / events[0], OWN_CLUSTERS[events[0]], Cluster
     else:
         logs, form, kind = LOGS, deploy, Cluster
     shutil.rmtree(logs, ignore_errors=True)
@@ -69,14 +73,14 @@ def rehearse(events: list[str], *, megabytes: int, is_calm: bool) -> None:
         cluster.start_clients()
         print("\n" + ROW.format("event", "time", "writes", "longest pause", "terms", "result"))
         for name in events:
-            _run_event(cluster, name)
+            _run_event(cluster, name, is_timed=is_timed)
         print(f"\nPassed, with {len(clients.write_times_s):,} writes and {sum(clients.reads):,} reads by the clients.")
     finally:
         for host in filter(Host.is_on, hosts.values()):
             (logs / f"{host.name}.log").write_text(host.journal(), "utf-8")
 
 
-def _run_event(cluster: Cluster, name: str) -> None:
+def _run_event(cluster: Cluster, name: str, *, is_timed: bool) -> None:
     clients = cluster.clients
     clients.wait_for_progress()
     began, first_write = time.monotonic(), len(clients.write_times_s)
@@ -90,6 +94,12 @@ def _run_event(cluster: Cluster, name: str) -> None:
         problems.append(str(failure))
     took_s, times_s = time.monotonic() - began, clients.write_times_s[first_write:]
     problems += problems_of(cluster)
-    pause = f"{max(times_s, default=took_s):.2f} s"
+    pause_s = max(times_s, default=took_s)
+    pause = f"{pause_s:.2f} s"
+    if name in PAUSES_MAX_S and pause_s > PAUSES_MAX_S[name]:
+        too_long = f"writes paused for more than {PAUSES_MAX_S[name]:g} s"
+        result += f"; {too_long}"
+        if is_timed:
+            problems.append(too_long)
     print(ROW.format(name, f"{took_s:.1f} s", len(times_s), pause, terms, "FAILED" if problems else result))
     require(not problems, "\n- ".join([f"the event {name} failed:", *map(str.strip, problems)]))

@@ -43,10 +43,11 @@ class Store:
         headers = {"Idempotency-Key": uuid.uuid4().hex}
 
         def send() -> httpx.Response:
+            self._leader %= len(self.addresses)
             try:
                 return self._request(self.addresses[self._leader], method, path, {200}, headers=headers, **body)
             except Unavailable:
-                self._leader = (self._leader + 1) % len(self.addresses)
+                self._leader += 1
                 raise
 
         retry(send)

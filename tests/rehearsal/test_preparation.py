@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.rehearsal import deployment, sandbox
-from tests.rehearsal.__main__ import parse
+from tests.rehearsal.__main__ import by_cluster, parse
 from tests.rehearsal.etcd.deployment import documented
 from tests.rehearsal.programs import Failure
 
@@ -22,6 +22,11 @@ def test_a_machine_that_cannot_boot_hosts_says_why(monkeypatch, user, reason):
     monkeypatch.setattr(sandbox, "CONFINED", ("false",))
     with pytest.raises(Failure, match=reason), sandbox.prepared():
         pass
+
+
+def test_an_event_runs_on_the_cluster_that_began_before_it():
+    chosen = ["etcd-restart", "elect", "upgrade", "remove", "adopt"]
+    assert by_cluster(chosen) == [["elect"], ["upgrade", "remove"], ["adopt"], ["etcd-restart"]]
 
 
 def test_the_readme_deploys_the_rehearsals_wheels_to_its_hosts():

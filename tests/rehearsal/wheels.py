@@ -5,7 +5,9 @@
 from __future__ import annotations
 
 import platform
+import shutil
 import sys
+import zipfile
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +18,8 @@ from tests.rehearsal.sandbox import CONFINED, SCRATCH
 ROOT: Final = Path(__file__).resolve().parents[2]
 WHEELS: Final = SCRATCH / "wheels"
 RELEASED_WHEELS: Final = SCRATCH / "released-wheels"
+LAST_RELEASE: Final = list(RELEASED)[-1]
+MISSING_MODULE: Final = "forgotten_dependency"
 PIP: Final = (*CONFINED, "env", f"TMPDIR={SCRATCH}", sys.executable, "-m", "pip", "--quiet", "--no-input")
 PLATFORMS: Final = ("linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, 37)))
 DEBIAN_12: Final = ("--python-version=3.11", *(f"--platform={name}_{platform.machine()}" for name in PLATFORMS))
@@ -31,11 +35,28 @@ def collect_wheels(package: Path | None) -> None:
 
 def collect_released_wheels() -> None:
     """Fill `RELEASED_WHEELS` in the same way with the last release, from the history of the repository."""
-    version, commit = list(RELEASED.items())[-1]
+    version, commit = LAST_RELEASE, RELEASED[LAST_RELEASE]
     print(f"Building a wheel of {version}.")
     source = SCRATCH / "released.tar"
     run("git", "-C", ROOT, "archive", "--prefix=raftctl/", "--output", source, commit)
     _download(_build(source, SCRATCH / version, "RAFT_ENGINE_COMPILED=0"), RELEASED_WHEELS)
+
+
+def write_broken_wheels(directory: Path) -> None:
+    """Copy `WHEELS` as the next major version, which accepts the settings, but whose `serve` dies on an import."""
+    shutil.copytree(WHEELS, directory, ignore=shutil.ignore_patterns("raftctl-*"), dirs_exist_ok=True)
+    (wheel,) = WHEELS.glob("raftctl-*.whl")
+    old = wheel.name.split("-")[1]
+    new = f"{int(old.partition('.')[0]) + 1}.0.0"
+    with zipfile.ZipFile(wheel) as source, zipfile.ZipFile(directory / wheel.name.replace(old, new), "w") as target:
+        for entry in source.infolist():
+            content = source.read(entry)
+            if entry.filename.endswith(("/METADATA", "/RECORD", "/__init__.py")):
+                content = content.replace(old.encode(), new.encode())
+            if entry.filename == "raft_engine/__init__.py":
+                content += f"import sys\nif 'serve' in sys.argv:\n    import {MISSING_MODULE}\n".encode()
+            entry.filename = entry.filename.replace(old, new)
+            target.writestr(entry, content)
 
 
 def _build(source: Path, directory: Path, *variables: str) -> Path:

@@ -10,10 +10,29 @@ from collections.abc import Callable
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.events import copies, credentials, disks, etcd, machines, recovery, rejoins, slowness, timers, triggers
+from tests.rehearsal.deployment import deploy_by_hand, deploy_last_release
+from tests.rehearsal.events import (
+    copies,
+    credentials,
+    disks,
+    etcd,
+    machines,
+    mistakes,
+    offsite,
+    recovery,
+    rejoins,
+    slowness,
+    team,
+    timers,
+    triggers,
+    versions,
+)
 
-UPGRADE: Final = "upgrade"
-"""This event begins a cluster of its own, on the last release. Events that are named after it use that cluster."""
+OWN_CLUSTERS: Final = {"upgrade": deploy_last_release, "adopt": deploy_by_hand}
+"""Each of these events begins a cluster of its own, on the last release. Events that are named after it use that cluster."""
+NEED_LAST_RELEASE: Final = {*OWN_CLUSTERS, "way-back"}
+PAUSES_MAX_S: Final = dict.fromkeys(("two-operators", "wrong-setting", "broken-version", "remove"), 1.0)
+"""For how long an event may pause writes on a quiet machine."""
 ETCD_EVENTS: Final = {
     "etcd-wrong-host": etcd.wrong_host,
     "etcd-rejoin": etcd.healthy_leader,
@@ -36,9 +55,14 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "digest": copies.digest,
     "backup": copies.backup,
     "backup-timer": timers.backups,
+    "backup-copy": offsite.copy,
     "repair-timer": timers.repairs,
     "revoke": credentials.revoke,
     "renew": credentials.renew,
+    "two-operators": team.diverged_copies,
+    "wrong-setting": mistakes.wrong_setting,
+    "broken-version": mistakes.broken_version,
+    "remove": machines.remove,
     "reboot": machines.reboot,
     "slow-disks": slowness.slow_disks,
     "narrow-link": slowness.narrow_link,
@@ -46,7 +70,10 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "disk-fills": disks.fills,
     "replace": machines.replace,
     "restore": copies.restore,
+    "restore-copy": offsite.restore,
     "rejoin-restored": rejoins.healthy_node,
-    UPGRADE: machines.upgrade,
+    "upgrade": versions.upgrade,
+    "way-back": versions.way_back,
+    "adopt": versions.adopt,
     **ETCD_EVENTS,
 }

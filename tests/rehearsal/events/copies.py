@@ -29,12 +29,16 @@ def restore(cluster: Cluster) -> str:
     """All machines lose their volumes. The clients rest from the backup on, so every write must come back."""
     old = cluster.cluster_id()
     members = " ".join(f"--member https://{host.address}:9101" for host in cluster.hosts.values())
-    cluster.expect_restart(*cluster.hosts)
     with cluster.clients.resting():
         cluster.operator.type("raftctl backup save last.raftbackup")
-        for step in (Host.power_off, Host.replace_volume, Host.boot):
-            for host in cluster.hosts.values():
-                step(host)
+        lose_all_volumes(cluster)
         cluster.operator.type(f"raftctl backup restore last.raftbackup {members} --yes")
     require(cluster.cluster_id() != old, "the cluster has kept its id without its disks")
     return "the clients rested"
+
+
+def lose_all_volumes(cluster: Cluster) -> None:
+    cluster.expect_restart(*cluster.hosts)
+    for step in (Host.power_off, Host.replace_volume, Host.boot):
+        for host in cluster.hosts.values():
+            step(host)

@@ -1,14 +1,12 @@
-"""The events in which whole machines are rebooted, replaced or upgraded."""
+"""The events in which whole machines are rebooted, replaced or removed."""
 
 from __future__ import annotations
 
-from raft_engine import __version__
-from tests.rehearsal.checks import no_service_has_exited
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import APPLY, NAME, accept_host_key, documented, install_raftctl
-from tests.rehearsal.hosts import Host
+from tests.rehearsal.deployment import APPLY, NAME, documented
+from tests.rehearsal.hosts import DATA
+from tests.rehearsal.manual import shown
 from tests.rehearsal.programs import require
-from tests.rehearsal.wheels import WHEELS
 
 
 def reboot(cluster: Cluster) -> str:
@@ -22,34 +20,45 @@ def reboot(cluster: Cluster) -> str:
 def replace(cluster: Cluster) -> str:
     """A machine dies for good, and three commands put an empty one in its place."""
     old = max(cluster.hosts)
-    new = Host(f"n{old + 1}", old + 1)
-    accept_host_key(cluster.operator, new)
+    node, new = cluster.new_host()
     cluster.hosts[old].power_off()
     cluster.operator.type(f"raftctl cluster new {NAME} {new.address}")
     cluster.operator.type(documented()[1], code=10)  # it names the machine that is off
-    cluster.replace_host(old, old + 1, new)
+    cluster.replace_host(old, node, new)
     cluster.operator.type(f"raftctl replace-node {old} --with {new.address} --yes --confirm {NAME}")
-    voters = cluster.status(old + 1)["membership"]["configs"]
+    voters = cluster.status(node)["membership"]["configs"]
     require(voters == [sorted(cluster.hosts)], f"the voters are {voters}")
-    return f"node {old + 1} replaced node {old}"
+    return f"node {node} replaced node {old}"
 
 
-def upgrade(cluster: Cluster) -> str:
-    """Adopt the machines of the last release without a restart, and then upgrade them with one command."""
-    (old,) = _versions(cluster)
-    install_raftctl(cluster.operator, WHEELS)
-    cluster.operator.type(APPLY)
-    problems = no_service_has_exited(cluster)
-    require(not problems, f"after the adoption: {problems}")
-    cluster.expect_restart(*cluster.hosts)
-    cluster.operator.type(documented()[1])
-    require(_versions(cluster) == {__version__} != {old}, f"the nodes run {_versions(cluster)}, and ran {old}")
-    return f"from {old} to {__version__}"
+def remove(cluster: Cluster) -> str:
+    """A further machine joins, gets the leadership and both timers, and is removed while it runs."""
+    operator = cluster.operator
+    node, host = cluster.new_host()
+    create, apply, add = shown("maintenance.md", "Add nodes", {"10.0.0.4 10.0.0.5": host.address})
+    for line in (create, f"{apply} --yes", add, f"{APPLY} --backups-on {node} --repairs-on {node}"):
+        operator.type(line)
+    token = host.path("/etc/raft/doctor-fix.token").read_text().strip()
+    with cluster.also_serving(host):
+        operator.type(f"raftctl trigger transfer-leader --to {node} --yes")
+        removal, *_ = shown("maintenance.md", "Remove nodes", {"4 5": node})
+        operator.type(f"{removal} --yes --confirm {NAME}")
+        found = {one["rule"]: one["node"] for one in operator.data("raftctl doctor", code=10)["findings"]}
+        require(found.get("strangers") == node and "timers" in found, f"doctor misses the machine or its timers: {found}")
+        operator.type(APPLY)
+        cluster.clients.wait_for_progress()
+
+    for unit in ("raft-engine", "raft-backup.timer", f"raft-doctor-fix@{NAME}.timer"):
+        state = [host.attempt("systemctl", verb, unit).stdout.strip() for verb in ("is-active", "is-enabled")]
+        require(state == ["inactive", "disabled"], f"{unit} of the removed machine is {state}")
+    require(any(host.path(DATA).glob("log/*.seg")), "the removed machine has lost its data")
+    for member in cluster.hosts:
+        status = cluster.get(member, "/v1/status", Authorization=f"Bearer {token}").status_code
+        require(status == 401, f"node {member} answers the removed machine's token with {status}")
+    host.power_off()
+    operator.type(f"{APPLY} --backups-on 1 --repairs-on 1")
+    return f"node {node} no longer serves"
 
 
 def _boots(cluster: Cluster) -> set[str]:
     return {host.run("cat", "/proc/sys/kernel/random/boot_id") for host in cluster.hosts.values()}
-
-
-def _versions(cluster: Cluster) -> set[str]:
-    return {cluster.status(node)["version"] for node in cluster.hosts}

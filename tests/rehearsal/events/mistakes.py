@@ -1,0 +1,68 @@
+"""The events in which `cluster apply` gets a change with which no node can start."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.deployment import APPLY, NAME
+from tests.rehearsal.events.versions import upgrade_command
+from tests.rehearsal.programs import require
+from tests.rehearsal.wheels import MISSING_MODULE, write_broken_wheels
+
+
+def wrong_setting(cluster: Cluster) -> str:
+    """The plan can tell that a directory lacks the data, but only a start shows that a port is not available."""
+    before = _installed(cluster)
+    with _edited(cluster, r"(?m)^data_dir *=.*", 'data_dir = "/srv/raft"'):
+        cluster.operator.type(APPLY, code=5)
+    require(_installed(cluster) == before, "a refused setting has reached a machine")
+    with _edited(cluster, ":7101", ":22"):
+        node = _fail_on_one_node(cluster, APPLY, cause=":22")
+    _require_nothing_left(cluster)
+    return f"node {node} was rolled back"
+
+
+def broken_version(cluster: Cluster) -> str:
+    write_broken_wheels(cluster.operator.home / "broken-wheels")
+    node = _fail_on_one_node(cluster, upgrade_command("broken-wheels"), cause=MISSING_MODULE)
+    _require_nothing_left(cluster)
+    return f"node {node} was rolled back"
+
+
+def _fail_on_one_node(cluster: Cluster, command: str, *, cause: str) -> int:
+    """Type a command that must be rolled back with the node's own error. Return the node that has tried the change."""
+    before = _installed(cluster)
+    message = cluster.operator.error(command, code=8)["message"]
+    require(cause in message, f"the error does not name {cause}: {message}")
+    after = _installed(cluster)
+    require(after == before, f"the machines had {before}, and have {after}")
+    restarted = [node for node, service in cluster.read_services().items() if service != cluster.services[node]]
+    require(len(restarted) == 1, f"one node should have tried the change, but these were restarted: {restarted}")
+    cluster.expect_restart(*restarted)
+    return restarted[0]
+
+
+def _require_nothing_left(cluster: Cluster) -> None:
+    require(not cluster.operator.data(APPLY)["restarted"], "the next apply has restarted a node")
+
+
+def _installed(cluster: Cluster) -> list[tuple[str, str]]:
+    """Return the settings and the software with which each node would start."""
+    return [
+        (host.run("cat", "/etc/raft/node.toml"), host.run("realpath", "/usr/local/bin/raft-engine", "/opt/raft"))
+        for host in cluster.hosts.values()
+    ]
+
+
+@contextmanager
+def _edited(cluster: Cluster, pattern: str, wrong: str) -> Iterator[None]:
+    files = [cluster.operator.home / f"{NAME}-{node}/node.toml" for node in cluster.hosts]
+    texts = {file: file.read_text() for file in files}
+    for file, text in texts.items():
+        file.write_text(re.sub(pattern, wrong, text, count=1))
+    yield
+    for file, text in texts.items():
+        file.write_text(text)

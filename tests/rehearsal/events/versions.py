@@ -1,0 +1,66 @@
+"""The events that lead from the last release to this version, and back."""
+
+from __future__ import annotations
+
+import shutil
+
+from raft_engine import __version__
+from tests.rehearsal.checks import digests_are_equal, no_service_has_exited, no_write_is_missing
+from tests.rehearsal.cluster import Cluster
+from tests.rehearsal.deployment import APPLY, install_raftctl
+from tests.rehearsal.events import offsite
+from tests.rehearsal.manual import shown
+from tests.rehearsal.programs import require
+from tests.rehearsal.wheels import LAST_RELEASE, RELEASED_WHEELS, WHEELS
+
+
+def upgrade(cluster: Cluster) -> str:
+    """One command upgrades what the last release has deployed. Its backups are still copied afterwards."""
+    offsite.arrange(cluster)
+    install_raftctl(cluster.operator, WHEELS)
+    _change(cluster, upgrade_command(), LAST_RELEASE, __version__)
+    require(not cluster.operator.data(upgrade_command())["changed"], "the upgrade has left work for a second command")
+    offsite.copy_now(cluster)
+    return f"from {LAST_RELEASE} to {__version__}"
+
+
+def way_back(cluster: Cluster) -> str:
+    """The last release runs on the data of this version, and is then upgraded again."""
+    dry_run, line = shown("maintenance.md", "The way back")
+    shutil.copytree(RELEASED_WHEELS, cluster.operator.home / line.partition("--package ")[2], dirs_exist_ok=True)
+    differences = cluster.operator.data(dry_run)["differences"]
+    named = {one["node"] for one in differences if one["is_downgrade"]}
+    require(named == cluster.hosts.keys(), f"the plan does not name each downgrade: {differences}")
+    _change(cluster, f"{line} --yes", __version__, LAST_RELEASE)
+    cluster.clients.wait_for_progress()
+    problems = [*no_write_is_missing(cluster), *digests_are_equal(cluster), *no_service_has_exited(cluster)]
+    require(not problems, f"on {LAST_RELEASE}: {problems}")
+    _change(cluster, upgrade_command(), LAST_RELEASE, __version__)
+    return f"to {LAST_RELEASE}, and on to {__version__}"
+
+
+def adopt(cluster: Cluster) -> str:
+    """Take over services that were set up by hand, without a restart, and then upgrade them."""
+    install_raftctl(cluster.operator, WHEELS)
+    cluster.operator.type(APPLY)
+    problems = no_service_has_exited(cluster)
+    require(not problems, f"after the adoption: {problems}")
+    _change(cluster, upgrade_command(), LAST_RELEASE, __version__)
+    return f"from {LAST_RELEASE} to {__version__}"
+
+
+def upgrade_command(wheels: str = "wheels") -> str:
+    (line,) = shown("maintenance.md", "Upgrade node by node", {"wheels": wheels})
+    return f"{line} --yes"
+
+
+def _change(cluster: Cluster, command: str, old: str, new: str) -> None:
+    before = _versions(cluster)
+    cluster.expect_restart(*cluster.hosts)
+    cluster.operator.type(command)
+    after = _versions(cluster)
+    require(before == {old} != {new} == after, f"the nodes ran {before}, and run {after}")
+
+
+def _versions(cluster: Cluster) -> set[str]:
+    return {cluster.status(node)["version"] for node in cluster.hosts}
