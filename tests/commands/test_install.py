@@ -213,6 +213,15 @@ def test_a_new_version_replaces_only_unedited_units(host):
     assert [(units / name).read_text().split()[-1] for name in (SERVICE, "raft-backup.timer")] == ["0.6.0", "ours"]
 
 
+def test_another_order_of_the_tokens_is_no_change(host):
+    first, second = host.add_token(), host.add_token()
+    host.install()
+    file = host.directory / "tokens"
+    file.write_text(file.read_text().replace(f"{first}\n", "") + f"{first}\n")
+    assert file.read_text().endswith(f"{second}\n{first}\n")
+    assert not host.install()["changed"]
+
+
 def test_a_token_in_the_directory_installs_its_timer(host):
     (host.directory / "doctor-fix.token").write_text("secret")
     assert "secret" not in str(host.install())

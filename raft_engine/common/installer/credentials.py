@@ -70,7 +70,7 @@ def put_credentials(
     for setting, sent in intended(request, report.settings).items():
         path = ETC / str(report.settings[setting])
         present = text_of(ETC / str(in_use.get(setting, path)))
-        text = with_clients(sent, unknown_to(sent, present)) if setting == "security.tokens" else sent
+        text = _tokens_file(sent, present) if setting == "security.tokens" else sent
         old, new = credentials_in(present), credentials_in(text)
         if setting == "tls.ca" and old and not old & new:
             raise InstallError(
@@ -94,6 +94,14 @@ def put_credentials(
         detail = [*(f"add {one}" for one in sorted(new - old)), *(f"remove {one}" for one in sorted(old - new))]
         report.changes_credentials |= changes.put(path, text, ", ".join(detail))
     return sorted(before), sorted(before | added)
+
+
+def _tokens_file(sent: str, present: str) -> str:
+    """Return the intended tokens file. Reconciled copies have their lines in different orders, which is no change."""
+    text = with_clients(sent, unknown_to(sent, present))
+    ids = [one.id for one in clients_in(text)]
+    order_matters = len(set(ids)) < len(ids)  # a credential has lines with different roles
+    return text if order_matters or sorted(text.splitlines()) != sorted(present.splitlines()) else present
 
 
 def _may_replace(path: Path) -> bool:
