@@ -222,6 +222,16 @@ def test_another_order_of_the_tokens_is_no_change(host):
     assert not host.install()["changed"]
 
 
+def test_a_drop_in_of_the_backup_unit_outlasts_an_upgrade_and_is_reported(host):
+    host.install()
+    drop_in = host.root / "etc/systemd/system/raft-backup.service.d/restic.conf"
+    drop_in.parent.mkdir()
+    drop_in.write_text("[Service]")
+    host.use("0.6.0")
+    host.install()
+    assert (drop_in.read_text(), host.ask(dry_run=True).backup_drop_ins) == ("[Service]", ["restic.conf"])
+
+
 def test_a_token_in_the_directory_installs_its_timer(host):
     (host.directory / "doctor-fix.token").write_text("secret")
     assert "secret" not in str(host.install())

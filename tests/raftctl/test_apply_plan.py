@@ -8,11 +8,13 @@ from unittest import mock
 
 import pytest
 
+from raft_engine.common.installer.machine import Report
 from raftctl.checks.findings import LockHolder
 from raftctl.client.discovery import Discovery
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.errors import CtlError
 from raftctl.runbook.apply import runbook
+from raftctl.runbook.apply.backup_copies import backups_copied
 from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey
 from tests.raftctl import fake_ssh
 from tests.raftctl.polls import NOBODY
@@ -38,6 +40,15 @@ def test_a_host_can_be_corrected_until_the_cluster_is_formed(
 
     assert hint.startswith("check the machine")
     assert ("cluster new" in hint) == is_advised
+
+
+@pytest.mark.parametrize(
+    ("present", "chosen", "warns"), [(1, None, False), (1, 2, True), (2, None, True), (2, 1, False), (2, 0, False)]
+)
+def test_a_backup_timer_on_a_machine_without_the_drop_in_is_named(present, chosen, warns):
+    reports = {1: Report(backup_drop_ins=["restic.conf"]), 2: Report()}
+    reports[present].timers["backups"] = "digest"
+    assert [one.rule for one in backups_copied(reports, chosen)] == ["backups-copied"] * warns
 
 
 @pytest.fixture

@@ -95,6 +95,7 @@ class Report:
         version: The version of the intended software.
         settings: The intended settings, by their full names.
         timers: The hash of the token of each timer that is enabled when the call returns.
+        backup_drop_ins: The names of the files with which the operator has extended the backup unit.
         has_data: Whether the node has been part of a cluster.
     """
 
@@ -113,6 +114,7 @@ class Report:
     version: str = ""
     settings: dict[str, Any] = field(default_factory=dict)
     timers: dict[str, str] = field(default_factory=dict)
+    backup_drop_ins: list[str] = field(default_factory=list)
     has_data: bool = False
     changes_credentials: bool = False
     starts: bool = False

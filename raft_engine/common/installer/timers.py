@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raft_engine.common.installer.differences import release_of
-from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, property_of, run, text_of
+from raft_engine.common.installer.machine import ETC, UNITS, Changes, InstallError, Request, property_of, run, text_of
 
 _HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
 
@@ -39,6 +39,7 @@ def put_timers(request: Request, changes: Changes) -> None:
     cluster = report.settings["cluster"]
     if request.timers.get("repairs") and report.version and release_of(report.version) < [0, 5]:
         raise InstallError("the timer for repairs needs version 0.5 or later; add --package")
+    report.backup_drop_ins = sorted(path.name for path in UNITS.glob("raft-backup.service.d/*.conf"))
     for name, timer in TIMERS.items():
         unit, token, context = timer.unit.format(cluster), ETC / timer.token, text_of(ETC / timer.context)
         is_on = token.exists() and property_of(unit, "UnitFileState") == "enabled"

@@ -27,6 +27,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
+from raftctl.runbook.apply.backup_copies import backups_copied
 from raftctl.runbook.apply.removals import LostTokens, Removals
 from raftctl.runbook.apply.replaced import differences_in, no_downgrade, settings_known
 from raftctl.runbook.apply.strays import Strays, decide, how_to_decide, revocations
@@ -154,7 +155,7 @@ class Survey:
             left={node: error.message for node, error in self.errors.items()},
         )
         findings = [self._machines_ready(observed, forms=state.forms), self._stays_revoked()]
-        findings += self._credentials_known()
+        findings += [*self._credentials_known(), *backups_copied(reports, self.params.timers.get("backups"))]
         findings += [*settings_known(reports), *no_downgrade(reports, state.cluster)]
         steps: list[Hint] = [f"here and on every node: keep {printable(label_of(one))}" for one in self.strays.kept]
         steps += [f"here and on every node: revoke {printable(label_of(one))}" for one in self.strays.revoked]

@@ -36,15 +36,19 @@ def remove(cluster: Cluster) -> str:
     operator = cluster.operator
     node, host = cluster.new_host()
     create, apply, add = shown("maintenance.md", "Add nodes", {"10.0.0.4 10.0.0.5": host.address})
-    for line in (create, f"{apply} --yes", add, f"{APPLY} --backups-on {node} --repairs-on {node}"):
+    for line in (create, f"{apply} --yes", add):
         operator.type(line)
+    plan = operator.type(f"{APPLY} --backups-on {node} --repairs-on {node} 2>&1")
+    require(("backups-copied" in plan) == (cluster.vault is not None), f"the plan is wrong about the copies:\n{plan}")
     token = host.path("/etc/raft/doctor-fix.token").read_text().strip()
     with cluster.also_serving(host):
         operator.type(f"raftctl trigger transfer-leader --to {node} --yes")
         removal, *_ = shown("maintenance.md", "Remove nodes", {"4 5": node})
         operator.type(f"{removal} --yes --confirm {NAME}")
         found = {one["rule"]: one["node"] for one in operator.data("raftctl doctor", code=10)["findings"]}
-        require(found.get("strangers") == node and "timers" in found, f"doctor misses the machine or its timers: {found}")
+        require(
+            found.get("strangers") == node and "lost-timers" in found, f"doctor misses the machine or its timers: {found}"
+        )
         operator.type(APPLY)
         cluster.clients.wait_for_progress()
 
