@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.rehearsal import deployment, sandbox
+from tests.rehearsal import deployment, manual, sandbox
 from tests.rehearsal.__main__ import by_cluster, parse
 from tests.rehearsal.etcd.deployment import documented
 from tests.rehearsal.programs import Failure
@@ -27,6 +27,21 @@ def test_a_machine_that_cannot_boot_hosts_says_why(monkeypatch, user, reason):
 def test_an_event_runs_on_the_cluster_that_began_before_it():
     chosen = ["etcd-restart", "elect", "upgrade", "remove", "adopt"]
     assert by_cluster(chosen) == [["elect"], ["upgrade", "remove"], ["adopt"], ["etcd-restart"]]
+
+
+@pytest.mark.parametrize(
+    ("page", "heading", "count"),
+    [
+        ("maintenance.md", "Add nodes", 3),
+        ("maintenance.md", "Remove nodes", 1),
+        ("maintenance.md", "Upgrade node by node", 1),
+        ("maintenance.md", "The way back", 2),
+        ("backup-copies.md", "Check the copies", 2),
+        ("backup-copies.md", "Restore from the copy", 3),
+    ],
+)
+def test_the_manual_has_the_commands_of_the_events(page, heading, count):
+    assert len(manual.shown(page, heading)) == count
 
 
 def test_the_readme_deploys_the_rehearsals_wheels_to_its_hosts():
