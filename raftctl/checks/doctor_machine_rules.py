@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from raftctl.advice import Command
+from raftctl.advice import Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.credentials.renewal import in_folder
 
@@ -26,7 +26,10 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.INFO, f"the timer for {timer.name} may have been on a removed node", _apply(facts))
             continue
         evidence = f"the cluster lost its timer for {timer.name} with node {timer.node}"
-        if timer.has_token:
+        if facts.has_tokens_file and not any(facts.has_tokens_file.values()):
+            doubt = "unless a colleague has moved it"
+            yield Diagnosis(Severity.WARN, f"{evidence}, {doubt}", Advice("with the latest copy of the directory", fix))
+        elif timer.has_token:
             yield Diagnosis(Severity.WARN, f"{evidence}, and the timer's token is still valid", fix)
         else:
             yield Diagnosis(Severity.INFO, evidence, fix)

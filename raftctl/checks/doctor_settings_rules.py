@@ -45,10 +45,11 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     for names, nodes in lacking.items():
         evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(names)}, but other nodes do"
         yield Diagnosis(Severity.WARN, evidence, _copy(facts, others or known))
-    if others and not lacking:
+    revoked = sorted({one.name for one in everyone - {*facts.own_clients}})
+    if others and (not lacking or (revoked and any(facts.has_tokens_file.values()))):
         is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
         evidence = f"the tokens on {node_list(others)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
-        if is_for_nodes and (revoked := sorted({one.name for one in everyone - {*facts.own_clients}})):
+        if is_for_nodes and revoked:
             evidence += f", and still include {listed(revoked)}"
         yield Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _copy(facts, others))
     yield from _by_name(facts)

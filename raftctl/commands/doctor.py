@@ -126,7 +126,8 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
     settings = _settings(session, now)
     entry = session.settings.context_or_none
     known = recall(session.settings.context_name or "") if session.settings.endpoints_are_of_context else None
-    tokens = _own_tokens(session)
+    folder = _own_folder(session)
+    tokens = None if folder is None else _tokens_in(folder)
     run = current_run(session, now)
     lock = visible_lock(session, now) if run is not None and run.running else None
     unfinished, half_restored = _unfinished(session, now)
@@ -141,7 +142,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         exposed_token=_exposed_token(session.settings.token_file),
         ending_certificates=_ending_certificates(session, now),
         authorities=_authorities(session),
-        certificate_folder=folder_of(session.settings.cacert),
+        certificate_folder=folder or folder_of(session.settings.cacert),
         version=__version__,
         is_local=entry is not None and bool(entry.sandbox),
         known_cluster=known.id if known is not None else "",
@@ -158,7 +159,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
         has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
-        latest_certificates=_latest_certificates(session, now) if tokens is not None else {},
+        latest_certificates=_latest_certificates(folder, now) if folder and tokens is not None else {},
         revoked_names=_revoked_names(session, now) if admitted_by_name(now, settings.values()) else frozenset(),
         leftovers=_leftovers(session, now) if run is None else Leftovers(),
     )
@@ -187,13 +188,13 @@ def _broken_links(session: Session, observed: Observation) -> set[tuple[int, int
     return links
 
 
-def _latest_certificates(session: Session, observed: Observation) -> dict[int, tuple[str, Path]]:
+def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[str, Path]]:
     """Return, for each node's certificate in the CA's directory, the start of its validity and its key
     file.
     """
     from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in  # noqa: PLC0415 (loads tomlkit)
 
-    folder, found = CertificateFolder(folder_of(session.settings.cacert)), {}
+    folder, found = CertificateFolder(path), {}
     for node in observed.membership.nodes:
         with suppress(CtlError):
             found[node] = utc(certificates_in(folder.certificate(f"node-{node}"))[0].not_before), folder.key(f"node-{node}")
@@ -222,13 +223,21 @@ def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings
     return found
 
 
-def _own_tokens(session: Session) -> list[TokenLine] | None:
-    """Return the lines of the tokens file in the CA's directory, if there is one."""
+def _own_folder(session: Session) -> Path | None:
+    """Return the directory of the context's CA, or else ./certs if it has that CA, as with an imported context."""
     authority = session.settings.cacert
-    if authority is None or authority.parent != folder_of(authority):
+    if authority is None:
         return None
+    if authority.parent == folder_of(authority):
+        return authority.parent
+    from raftctl.credentials.folder_context import folders_of  # noqa: PLC0415 (loads tomlkit)
+
+    return next((folder.path for folder in folders_of(session.settings)), None)
+
+
+def _tokens_in(folder: Path) -> list[TokenLine] | None:
     try:
-        return [client for _text, client in read_lines(authority.parent / TOKENS_FILE) if client is not None]
+        return [client for _text, client in read_lines(folder / TOKENS_FILE) if client is not None]
     except CtlError:
         return None
 

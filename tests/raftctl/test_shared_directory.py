@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftctl.client.discovery import Discovery
+from raftctl.commands import doctor
 from raftctl.config.file import read_config
 from raftctl.errors import CtlError
 from raftctl.runbook.apply import runbook
@@ -73,7 +74,7 @@ def test_a_context_of_the_same_name_is_neither_used_nor_changed(raftctl, sent, t
     assert [request.cluster for request in sent.values()] == ["orders", "orders"]
 
 
-def test_a_clone_without_keys_needs_an_access_file(raftctl, sent):
+def test_a_clone_without_keys_needs_an_access_file(raftctl, sent, monkeypatch):
     raftctl("cert client bob --role admin")
     raftctl("context export --cert certs/client-bob.crt")
     raftctl.config.write_text("")
@@ -83,6 +84,11 @@ def test_a_clone_without_keys_needs_an_access_file(raftctl, sent):
     raftctl("context import bob-orders.toml")
     raftctl("cluster apply", code=5)
     assert sent[1].files.keys() == {"ca.crt", "tokens", "node.toml"}
+    assert mentions(raftctl("cert client eve --role read", code=3).err, "ca.key", "secret store")
+    compared = []
+    monkeypatch.setattr(doctor, "_has_tokens_file", lambda _session, _nodes, lines: compared.extend(lines or ()) or {})
+    raftctl("doctor", code=4)
+    assert "bob" in {line.name for line in compared}
 
 
 def test_a_key_from_before_a_colleagues_renewal_is_not_sent(raftctl, sent):

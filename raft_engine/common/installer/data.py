@@ -84,7 +84,8 @@ def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> N
         copy = shlex.join(["sudo", "cp", "-aT", str(old), str(new)])
         clear = f"move the files in {new} away, " if (new / "lock").exists() else ""
         raise InstallError(
-            f"data_dir leads to {new}, but the node's latest data is in {old}; correct data_dir, or move one node at a "
+            f"data_dir leads to {new}, but the node's latest data is in {old}; correct data_dir, or get the latest "
+            "copy of node.toml if a colleague has moved the data; to move it yourself, take one node at a "
             f"time: stop its service, {clear}run `{copy}`, and repeat this command"
         )
 

@@ -108,5 +108,5 @@ def why_invalid(settings: Settings, credentials: Mapping[str, str], environment:
         try:
             run(environment / "bin/raft-engine", "check-config", "--config", Path(directory, "node.toml"))
         except (InstallError, OSError) as error:
-            return str(error)
+            return str(error).replace(f"{directory}/", "")  # equal errors of several machines are shown once
     return ""

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from raftctl.actions.inventory import Inventory
 from raftctl.advice import NAME, Advice, Command
+from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_notes import how_to_record, notes_of
 from raftctl.errors import CtlError
@@ -32,10 +33,12 @@ def warn_of_gaps(session: Session, folder: CertificateFolder, inventory: Invento
         )
 
 
-def explain_errors(folder: CertificateFolder, inventory: Inventory, errors: Mapping[int, CtlError]) -> None:
+def explain_errors(
+    folder: CertificateFolder, inventory: Inventory, observed: Observation, errors: Mapping[int, CtlError]
+) -> None:
     """Add a hint to each error that a gap in the directory may have caused."""
     for node, error in errors.items():
-        if error.code == "command_failed" and (hint := how_to_get_key(folder, node)):
+        if error.code == "command_failed" and observed.status(node) is None and (hint := how_to_get_key(folder, node)):
             error.add_hint(hint)
         if error.code == "unreachable" and inventory.members and node in inventory.new:
             error.add_hint(how_to_record(folder, node))

@@ -157,7 +157,7 @@ class Apply(Runbook):
             reports, errors = deliver(urls, requests)
             is_busy = other is not None and self.name not in other.id
             self.state.removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
-        explain_errors(self._folder, inventory, errors)
+        explain_errors(self._folder, inventory, observed, errors)
         for node, report in reports.items():
             if node in used and not report.problems and (status := observed.status(node)) is not None:
                 add_unused(report, status.version, used[node])
@@ -348,6 +348,8 @@ class Apply(Runbook):
         state = "was formed" if data["formed"] else "was updated" if data["changed"] else "was not changed"
         lines: list[Part] = [f"Cluster {data['cluster']} {state}. Up to date: {node_list(data['applied'])}."]
         lines += [f"Not up to date: {why}" for why in data["left"].values()]
+        if skipped := [node for node in self.state.left if node not in self.state.urls]:
+            lines.append(f"No tokens reached {node_list(skipped)}, so revoked ones may still work there.")
         if data["left"]:
             remedies = [error.hint for error in self._survey.errors.values()] if self._survey else []
             again = Advice("After a repair or a replacement", self.command)
@@ -365,7 +367,7 @@ class Apply(Runbook):
         if disabled := data.get("disabled"):
             lines.append(f"Disabled, with all data kept: removed {node_list(disabled)}.")
         for node, why in data.get("not_disabled", {}).items():
-            lines.append(f"Removed node {node} was not disabled: {why}.")
+            lines.append(f"Removed node {node} was not disabled: {why}. While it runs, revoked tokens work there.")
             if int(node) not in self.state.removals.serving:
                 lines.append(how_to_give_up(self._folder, node))
         return [*lines, *self._survey.missing_timers()] if lines and self._survey else lines
