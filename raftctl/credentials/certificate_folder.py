@@ -350,7 +350,7 @@ class CertificateFolder:
             hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
             raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
         if key not in (self._pending or ()) and not key.exists():
-            hint = "a clone has no keys, so get that file from your secret store, or ask the colleague who has it"
+            hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
             raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
         return Pair(self._content(certificate), self._content(key))
 
