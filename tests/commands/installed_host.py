@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import json
 import os
@@ -78,7 +79,7 @@ class Host:
         for name in (f"lib/python3/site-packages/raftctl-{version}.dist-info", "bin/raft-engine"):
             (self.environment / name).mkdir(parents=True)
 
-    def _run(self, words, **_options):
+    def _run(self, words, cwd=None, **_options):
         output = error = ""
         self.last_command = words
         match words:
@@ -88,7 +89,8 @@ class Host:
                 output = str(os.getuid())
             case [_, "check-config", _, path]:
                 try:
-                    config = load_node_config(path)
+                    with contextlib.chdir(cwd):
+                        config = load_node_config(path)
                     check_apart(path, config.listen_management, config.listen_raft)
                 except ConfigError as invalid:
                     error = str(invalid)

@@ -139,3 +139,8 @@ def test_versions_are_ordered_as_pip_orders_them():
     parts = ["0.", "1."], ["9.", "10."], ["0", "1"], ["", "a1", "b2", "rc1", "rc10"], ["", ".post1"], ["", ".dev3"]
     versions = ["".join(map(draw.choice, parts)) for _ in range(300)]
     assert sorted(versions, key=version_order) == sorted(versions, key=Version)
+
+
+def test_an_invalid_setting_names_no_temporary_file(host):
+    with pytest.raises(InstallError, match=r"\(node\.toml: .*snapshots_to_keep"):
+        apply(host, "ann", '"many"')

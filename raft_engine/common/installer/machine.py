@@ -179,13 +179,13 @@ def link(path: Path, target: Path) -> None:
     sync_directory(path.parent)
 
 
-def run(*words: str | Path, check: bool = True) -> str:
+def run(*words: str | Path, check: bool = True, cwd: str | None = None) -> str:
     """Run a program without a shell, and return its output.
 
     Raises:
         InstallError: The program failed. The message has the last lines of its errors.
     """
-    done = subprocess.run(words, input="", capture_output=True, text=True, errors="replace", check=False)  # noqa: S603 (no shell)
+    done = subprocess.run(words, input="", capture_output=True, text=True, errors="replace", cwd=cwd, check=False)  # noqa: S603 (no shell)
     if check and done.returncode:
         raise InstallError(" ".join(done.stderr.splitlines()[-2:]) or f"{words[0]} exited with {done.returncode}")
     return done.stdout.strip()

@@ -105,8 +105,8 @@ def why_invalid(settings: Settings, credentials: Mapping[str, str], environment:
         for name, text in {**credentials, "node.toml": "".join(lines)}.items():
             Path(directory, name).touch(0o600)
             Path(directory, name).write_text(text, "utf-8")
-        try:
-            run(environment / "bin/raft-engine", "check-config", "--config", Path(directory, "node.toml"))
+        try:  # with a relative path, the error does not name this temporary directory
+            run(environment / "bin/raft-engine", "check-config", "--config", "node.toml", cwd=directory)
         except (InstallError, OSError) as error:
-            return str(error).replace(f"{directory}/", "")  # equal errors of several machines are shown once
+            return str(error)
     return ""
