@@ -106,7 +106,7 @@ def why_invalid(settings: Settings, credentials: Mapping[str, str], environment:
             Path(directory, name).touch(0o600)
             Path(directory, name).write_text(text, "utf-8")
         try:  # with a relative path, the error does not name this temporary directory
-            run(environment / "bin/raft-engine", "check-config", "--config", "node.toml", cwd=directory)
+            run(environment / "bin/raft-engine", "check-config", "--config", Path("node.toml"), cwd=directory)
         except (InstallError, OSError) as error:
             return str(error)
     return ""
