@@ -36,7 +36,7 @@ _LOGIN_S: Final = 10.0
 _NOT_INSTALLED, _OTHER_NODE = 97, 98
 _IF_THIS_NODE: Final = rf"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
-text() {{ tr -d '\000' <{SERVICE_CONFIG} | tr '\r' '\n' | LC_ALL=C sed '1s/^[^ -~]*//'; }}
+text() {{ tr -d '\000' < {SERVICE_CONFIG} | tr '\r' '\n' | LC_ALL=C sed '1s/^[^ -~]*//'; }}
 setting() {{ text | LC_ALL=C sed -nE "s/^\s*[\"']?$1[\"']?\s*=\s*(\"+([^\"]*)\"|'+([^']*)'|([0-9]+)).*/\2\3\4/p"; }}
 id=$(cd /etc/raft && grep -Easo '"cluster_id": *"[0-9a-f]*"|"replaces"' "$(setting data.dir)/identity.json" | head -n 1 | cut -d '"' -f 4)
 found="node $(setting node.id) of cluster $(setting cluster)"
