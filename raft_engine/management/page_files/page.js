@@ -126,7 +126,8 @@ function troublesOf(cluster, leader) {
   const found = leader || !cluster.voters ? [] : [{ title: "No leader", detail: "Writes are not possible.", hint_steps: [step("", "raftctl doctor")] }];
   const run = runOf(cluster);
   if (run && !run.running) found.push({ title: "A runbook is unfinished", detail: run.text, hint_steps: [step("", run.command)] });
-  if (cluster.view.set_aside) found.push({ title: "Attributes are set aside", ...cluster.view.set_aside });
+  const aside = cluster.members[cluster.asked]?.status?.set_aside;
+  if (aside) found.push({ title: "Attributes are set aside", ...aside });
   for (const [id, member] of Object.entries(cluster.members)) {
     if (isWorkedOn(cluster, id)) continue;
     const [state, className] = stateOf(id, member, leader);
