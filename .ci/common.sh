@@ -50,7 +50,8 @@ from_debian() {
 install_tools() {
     from_debian "make make" "git git" "curl curl" "jq jq" "gcc gcc" "/usr/include/zlib.h zlib1g-dev" \
         "/usr/include/sqlite3ext.h libsqlite3-dev" "java default-jre-headless" "javac default-jdk-headless" "node nodejs" \
-        "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "etcd etcd-server" "etcdctl etcd-client" \
+        "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "haproxy haproxy" \
+        "etcd etcd-server" "etcdctl etcd-client" \
         "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"
     make .venv/tools-installed
     sh scripts/install_etcd.sh

@@ -83,6 +83,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     tls: TlsSettings | None = None
     tokens_file: Path | None = None
     scrub_interval_s: int = SCRUB_INTERVAL_S
+    forward_writes: bool = False
 
     @property
     def exposure(self) -> Exposure:
@@ -154,6 +155,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         state_machine=_state_machine(document),
         snapshots_to_keep=_snapshots_to_keep(document),
         scrub_interval_s=_scrub_interval_s(document),
+        forward_writes=_optional(_table(document, "kv"), "kv.forward_writes", bool) or False,
         security=security,
         alarms=(*moved, *alarms),
         tls=tls,
@@ -176,6 +178,7 @@ def settings_by_name(config: NodeConfig) -> dict[str, object]:
         "storage.snapshots_to_keep": config.snapshots_to_keep,
         "storage.scrub_interval_s": config.scrub_interval_s,
         "state_machine.kind": config.state_machine,
+        "kv.forward_writes": config.forward_writes,
         "security.tokens": config.tokens_file,
         "security.allowed_hosts": config.security.hosts,
         "security.trusted_proxies": config.security.trusted_proxies,

@@ -40,12 +40,16 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "state_machine.kind": Setting(
         'Where the key-value store keeps its data: `"disk"` or `"memory"`. Each node may choose differently.', '"disk"'
     ),
+    "kv.forward_writes": Setting(
+        "Pass writes of keys on to the leader instead of replying 421, so that clients can use a load balancer.", "false"
+    ),
     "security.tokens": Setting(
         "File with one token a line: `role name sha256:HEX`. It must be writable only by its owner. It is read again when it changes.",
         "no tokens: no roles",
     ),
     "security.allowed_hosts": Setting(
-        "Further values of the Host header to accept, besides localhost and the hosts of listen.management and advertise.management.",
+        "Further values of the Host header to accept, besides localhost, the hosts of listen.management and advertise.management, "
+        "and the names in the node's certificate.",
         "[]",
     ),
     "security.trusted_proxies": Setting(

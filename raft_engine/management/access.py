@@ -1,8 +1,8 @@
 """Access control: bearer tokens with roles, allowed Host headers, and no requests from web pages.
 
 A loopback address does not authenticate a client, because any page in a browser on the same machine
-can send requests to it. So the Host header must be an IP address or an allowed name, which defeats
-DNS rebinding, and a request with an Origin header is refused.
+can send requests to it. So the Host header must be an IP address, an allowed name or a name in the
+node's certificate, which defeats DNS rebinding, and a request with an Origin header is refused.
 
 Only the hashes of tokens are stored. Tokens are random strings, so a fast hash is sufficient. The
 file, logs and errors never contain a token. Source: OWASP DNS rebinding.

@@ -94,7 +94,7 @@ class ManagementApp:
             state.fields = fields = read_fields(scope["headers"])
             if fields.x_forwarded_for is not None:
                 self._use_forwarded_address(scope, fields.x_forwarded_for)
-            admit_origin(self.context.node.security, fields, is_1_0=scope["http_version"] == "1.0")
+            admit_origin(self.context.node.security, self.context.node.tls, fields, is_1_0=scope["http_version"] == "1.0")
             admit_addressee(self.context.node.cluster_id, self.context.node.node_id, fields)
             if self._key_values.takes(scope["raw_path"]):
                 reply = await self._key_values.answer(scope, receive, fields)

@@ -16,6 +16,7 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
+from raft_engine.management.forwarded_keys import KeyForwarder
 from raft_engine.management.store_reads import CountsReader
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.transport.credentials import NodeTls
@@ -79,6 +80,10 @@ class NodeControl(Protocol):
     """
     store: KeyValueStore
     """The bundled state machine. It is another object after a wipe or a restart of the engine."""
+    forwarder: KeyForwarder | None
+    """Passes writes of keys to the leader. It is None without `has_store`, and before the first engine."""
+    forwards_writes: bool
+    """Whether writes of keys are forwarded even if the request does not ask for that."""
 
     @property
     def cluster_id(self) -> str:

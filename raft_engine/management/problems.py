@@ -278,7 +278,8 @@ def _usual_hint(code: str, leader: schema.LeaderBody | None) -> str:
     """Return the hint for an error that has no hint of its own."""
     if code == RefusalCode.NOT_LEADER and leader is not None and leader.management:
         return (
-            f"send it to node {leader.id}, {leader.management}; with ?forward=redirect a write request is redirected there"
+            f"send it to node {leader.id}, {leader.management}; with ?forward=redirect a write request is redirected there, "
+            "and with ?forward=proxy this node passes on a write of keys"
         )
     return PROBLEMS[code].hint
 

@@ -11,12 +11,14 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from raft_engine.api.pending_write import missing_quorum
 from raft_engine.api.raft import Raft
 from raft_engine.common.tasks import settle
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.ids import Ticket
+from raft_engine.types.metrics import ServerState
 from raft_engine.types.outcomes import Outcome, ReadOutcome
 
 PROBE_WAIT_S: Final = 0.5
@@ -55,6 +57,19 @@ class Readiness:
             return _why_not_serving(node)
         applied = metrics_of(node).applied.index
         return f"the node is not known to have caught up with the leader: it has applied the log up to {applied}"
+
+    async def why_not_leading(self) -> str | None:
+        """Return why the node is not a ready leader, or None if it is one.
+
+        The probe asks no other node. On long links, a round trip could outlast it, and a balancer
+        would then have no node left.
+        """
+        if (reason := await self.why_not_ready()) is not None:
+            return reason
+        metrics = metrics_of(self._node)
+        if metrics.state is not ServerState.LEADER:
+            return f"node {metrics.me.node_id} does not lead; node {metrics.leader} does"
+        return missing_quorum(metrics) or None
 
     def _begin_read(self, raft: Raft) -> asyncio.Future[bool]:
         read: asyncio.Future[bool] = asyncio.get_running_loop().create_future()

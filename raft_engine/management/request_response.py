@@ -18,7 +18,7 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from raft_engine.common.text import UnreadableTextError, decode
-from raft_engine.management.access import Security
+from raft_engine.management.access import Security, host_name
 from raft_engine.management.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
 from raft_engine.management.schema import ExpectBody
 from raft_engine.transport.credentials import NodeTls
@@ -125,7 +125,7 @@ def read_fields(headers: HeaderList) -> Fields:
     return fields
 
 
-def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) -> None:
+def admit_origin(security: Security, tls: NodeTls, fields: Fields, *, is_1_0: bool = False) -> None:
     """Refuse requests from web pages, and requests that are meant for another host.
 
     HTTP/1.0 needs no Host header, and browsers do not use that version.
@@ -142,8 +142,9 @@ def admit_origin(security: Security, fields: Fields, *, is_1_0: bool = False) ->
         if is_1_0:
             return
         raise malformed("the request has no Host header")
-    if not security.answers_for(fields.host.decode("latin-1")):
-        detail = f"this endpoint does not answer for the Host {printable(fields.host.decode('latin-1'))}"
+    host = fields.host.decode("latin-1")
+    if not security.answers_for(host) and not tls.has_name(host_name(host)):
+        detail = f"this endpoint does not answer for the Host {printable(host)}"
         hint = "use an advertised address, or add the name to security.allowed_hosts (allowed_hosts= of open_raft)"
         raise ProblemError("host_refused", detail, hint=hint)
 
@@ -240,6 +241,11 @@ def parse_count(value: bytes, name: str, least: int, most: int) -> int:
     raise malformed(f"{name}={printable(value.decode('latin-1'))} is not a whole number from {least} to {most}")
 
 
+def wants_proxy(query: dict[str, bytes]) -> bool:
+    """Return whether the query has `?forward=proxy`, which only writes of keys accept."""
+    return query.get("forward") == b"proxy"
+
+
 def wants_redirect(query: dict[str, bytes]) -> bool:
     """Return whether the query has `?forward=redirect`.
 
@@ -248,7 +254,8 @@ def wants_redirect(query: dict[str, bytes]) -> bool:
     """
     forward = query.get("forward")
     if forward is not None and forward != b"redirect":
-        raise malformed(f"forward={printable(forward.decode('latin-1'))} is not redirect")
+        hint = "use forward=redirect; only a write of keys also accepts forward=proxy"
+        raise malformed(f"forward={printable(forward.decode('latin-1'))} is not redirect", hint)
     return forward is not None
 
 

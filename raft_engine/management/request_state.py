@@ -44,6 +44,7 @@ class RequestState(msgspec.Struct):
         is_known: Whether the client sent a valid credential; None before that was checked.
         is_read: Whether the route changes nothing, whatever its method is.
         wants_redirect: Whether a follower redirects the request to the leader.
+        forwards: Whether a follower passes the request's write on to the leader.
         change: The line of the audit log that still needs its result.
         stream: The content type of the reply, once the reply has begun as a stream.
         revoked: Why a read was cancelled: its client has lost access.
@@ -60,6 +61,7 @@ class RequestState(msgspec.Struct):
     is_known: bool | None = None
     is_read: bool = False
     wants_redirect: bool = False
+    forwards: bool = False
     change: Change | None = None
     stream: bytes | None = None
     revoked: ProblemError | None = None

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing, suppress
 
+from raft_engine.api.raft import Raft
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
+from raft_engine.management.forwarded_keys import KeyForwarder, take_forwarded
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.server.node import Host
 from raft_engine.storage.directory.data_dir import CLASS_FILE, DataDir
@@ -20,6 +23,7 @@ from raft_engine.storage.interface import StateMachine
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import MachineKind
 from raft_engine.types.metrics import Alarm
+from raft_engine.types.outcomes import Refusal, WriteOutcome
 
 
 class KeyValueHost(Host):
@@ -27,6 +31,9 @@ class KeyValueHost(Host):
 
     has_store = True
     program = f"{STATE_MACHINE}/{STREAM_VERSION}"
+
+    def __init__(self) -> None:
+        self.forwarded = self._take_forwarded
 
     @property
     def state_kind(self) -> StateKind:
@@ -54,6 +61,21 @@ class KeyValueHost(Host):
                 restore_node(data_dir.log, data_dir.snapshots, on_disk, full=True)
         self.node.store = MemoryStore()
         return self.node.store
+
+    def engine_started(self, raft: Raft) -> None:
+        node = self.node
+        self._close_forwarder()
+        node.forwarder = KeyForwarder(raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls)
+
+    def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
+        take_forwarded(self.node.raft, self.node.store, data, done)
+
+    async def close(self) -> None:
+        self._close_forwarder()  # only now, so that the last requests of the endpoint get the leader's answers
+
+    def _close_forwarder(self) -> None:
+        if self.node.forwarder is not None:
+            self.node.forwarder.close()
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
         if isinstance(self.node.store, DiskStore) and self.node.raft is not None:

@@ -28,6 +28,7 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.control import Application
+from raft_engine.management.forwarded_keys import KeyForwarder
 from raft_engine.management.store_reads import CountsReader
 from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reached
 from raft_engine.server.certificate_alarms import why_misnamed
@@ -171,6 +172,8 @@ class Node:
         self.tls.has_endpoint = bool(config.listen_management)
         self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
         self.store: KeyValueStore = MemoryStore()
+        self.forwarder: KeyForwarder | None = None
+        self.forwards_writes = config.forward_writes
         self.counts = CountsReader(self.data_dir.free_bytes, self.data_dir.log_bytes)
         self.has_failed = False
         self._ends_on_failure = ends_on_failure
@@ -495,6 +498,7 @@ class Node:
             await self._use_security(await self._file.take_up(self.config))
             config = self.config
             self.data_dir.snapshots_to_keep = config.snapshots_to_keep
+            self.forwards_writes = config.forward_writes
             self.member.use(config.raft, config.listen_raft, config.advertise)
         await self.member.start_raft()
 

@@ -147,6 +147,10 @@ class NodeTls:
         self.on_change()
         self.on_change_for_clients()
 
+    def has_name(self, host: str) -> bool:
+        """Return whether this node's certificate is valid for a host."""
+        return self.loaded is not None and self.loaded.own.chain[0].covers(host)
+
     def met(self, certificate: Certificate, node_id: NodeId | None) -> None:
         """Record the certificate of a process that has just connected."""
         self._verified.add(certificate.fingerprint)

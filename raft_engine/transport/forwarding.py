@@ -5,8 +5,8 @@
 A connection that begins with a `ForwardHello` has `ForwardedWrite` in one direction and
 `ForwardedReply` in the other, in any order.
 
-A node of an earlier version closes the connection after the handshake. The writer then gets the
-answer that nothing was done.
+A node that does not take forwarded writes refuses the handshake. A stopped engine closes the connection,
+and so does version 0.1. Either way, no write has been sent.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import struct
 import zlib
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -35,8 +35,20 @@ from raft_engine.types.unreadable import UNREADABLE
 T = TypeVar("T")
 
 CONNECT_TIMEOUT_S: Final = 2.0
+REFUSAL_S = 1.0
+"""How long a refused handshake stands. Otherwise each write would open a connection."""
 _HEAD: Final = struct.Struct("<II")
 _encoder: Final = msgspec.msgpack.Encoder()
+
+
+class ForwardingRefusedError(TransportError):
+    """The other node runs, but does not take forwarded writes."""
+
+
+class EncodedResult(NamedTuple):
+    """A state machine's result that is sent back to the node that forwarded the write."""
+
+    data: bytes
 
 
 class ForwardedWrite(msgspec.Struct, frozen=True, array_like=True):
@@ -50,7 +62,8 @@ class ForwardedReply(msgspec.Struct, frozen=True, array_like=True):
     """The answer to a forwarded write, with the `log_id` of the entry that the leader applied.
 
     Without a `log_id`, the write was not applied or its outcome is unknown. `code` and `detail` say
-    why.
+    why. Only the key-value store sends a `result`. The results of an application may be any
+    objects, so the forwarding node takes them from its own state machine.
     """
 
     number: int
@@ -58,6 +71,7 @@ class ForwardedReply(msgspec.Struct, frozen=True, array_like=True):
     code: RefusalCode | None = None
     detail: str = ""
     leader: NodeId | None = None
+    result: bytes = b""
 
 
 _write_decoder: Final = msgspec.msgpack.Decoder(ForwardedWrite)
@@ -109,6 +123,8 @@ def serve_writes(connection: Connection, submit: Submit) -> None:
         def done(outcome: WriteOutcome | Refusal) -> None:
             if isinstance(outcome, Refusal):
                 reply = ForwardedReply(write.number, None, outcome.code, outcome.detail, outcome.leader)
+            elif isinstance(outcome.result, EncodedResult):
+                reply = ForwardedReply(write.number, outcome.log_id, result=outcome.result.data)
             else:
                 reply = ForwardedReply(write.number, outcome.log_id)
             connection.send(encode_frame(reply))
@@ -125,27 +141,48 @@ class ForwardingConnection:
         self.address = address
         self._tls = tls or NodeTls()
         self._made_with = self._tls.loaded
+        self._loop = asyncio.get_running_loop()
         self._connection: Connection | None = None
-        self._established: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._opening: asyncio.Task[None] | None = None
+        self._established: asyncio.Future[TransportError | None] = self._loop.create_future()
+        """The end of the handshake. An error is the result, because any number of callers raise it."""
+        self._refused_until = 0.0
         self._waiting: dict[int, asyncio.Future[ForwardedReply]] = {}
+        self._waiting_bytes = 0
         self._last = 0
         self._closes_when_answered = False
+        self._deadline: asyncio.TimerHandle | None = None
 
     @property
     def is_open(self) -> bool:
         return self._connection is not None and self._connection.is_open
 
     @property
-    def is_up_to_date(self) -> bool:
-        """Whether the connection was made with the present TLS settings."""
-        return self._made_with is self._tls.loaded
+    def is_reusable(self) -> bool:
+        """Whether a new connection to the same address would do no better than this one."""
+        if self._made_with is not self._tls.loaded:
+            return False
+        return self.is_open or not self._established.done() or self._loop.time() < self._refused_until
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a write waits for the handshake or for its reply."""
+        return bool(self._waiting) or not self._established.done()
 
     async def open(self, cluster: str, cluster_id: str) -> None:
-        """Connect.
+        """Connect. All callers share one attempt and its result.
 
         Raises:
-            TransportError: The node does not answer or does not accept writes.
+            ForwardingRefusedError: The node does not accept writes.
+            TransportError: The node does not answer.
         """
+        if not self._established.done():
+            self._opening = self._opening or self._loop.create_task(self._connect(cluster, cluster_id), name="raft-forward")
+            await asyncio.shield(self._established)
+        if (error := self._established.result()) is not None:
+            raise type(error)(*error.args)
+
+    async def _connect(self, cluster: str, cluster_id: str) -> None:
         make = partial(
             Connection, self._on_handshake, self._on_lost, frame_bytes_max=HELLO_BYTES_MAX, queue_bytes_max=FRAME_BYTES_MAX
         )
@@ -153,22 +190,35 @@ class ForwardingConnection:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 self._connection = await connect(make, self.address, self._tls)
                 self._connection.send(encode_handshake(ForwardHello(WIRE_VERSION, cluster, cluster_id)))
-                await self._established
-        except TimeoutError as error:
-            self.close()
-            raise TransportError(f"{self.address} did not answer within {CONNECT_TIMEOUT_S:g} s") from error
+                await asyncio.shield(self._established)
+        except TimeoutError:
+            self._abort(f"it did not answer within {CONNECT_TIMEOUT_S:g} s")
         except OSError as error:
-            raise TransportError(f"{self.address} cannot be reached: {error.strerror or error}") from error
+            self._abort(str(error.strerror or error))
+        except TransportError as error:
+            settle(self._established, error.with_traceback(None))
+        finally:
+            settle(self._established, TransportError(f"connecting to {self.address} has failed"))
 
     def close(self) -> None:
-        if self._connection is not None:
-            self._connection.abort("done")
+        """Close the connection at once. Writes that were sent have an unknown outcome."""
+        self._abort("this node has closed the connection")
 
-    def retire(self) -> None:
-        """Close the connection after the answers to the writes that were sent."""
+    def retire(self, within_s: float | None = None) -> None:
+        """Close the connection after the answers to the writes that were sent, or after `within_s` at the latest."""
         self._closes_when_answered = True
         if not self._waiting:
             self.close()
+        elif within_s is not None:
+            self._deadline = self._loop.call_later(within_s, self._abort, "that node has not answered in time")
+
+    def _abort(self, reason: str) -> None:
+        settle(self._established, TransportError(f"{self.address} cannot be reached: {reason}"))
+        for pending in (self._opening, self._deadline):
+            if pending is not None:
+                pending.cancel()
+        if self._connection is not None:
+            self._connection.abort(reason)
 
     async def write(self, data: bytes) -> ForwardedReply:
         """Write `data`. Return the reply. Its code is OUTCOME_UNKNOWN if the connection failed
@@ -177,28 +227,35 @@ class ForwardingConnection:
         assert self._connection is not None, "open comes first"
         self._last += 1
         number = self._last
-        reply: asyncio.Future[ForwardedReply] = asyncio.get_running_loop().create_future()
+        if self._waiting and self._waiting_bytes + len(data) > FRAME_BYTES_MAX:  # a full queue would end the connection
+            detail = f"{self._waiting_bytes} bytes of forwarded writes wait for the leader; nothing was accepted"
+            return ForwardedReply(number, None, RefusalCode.OVERLOADED, detail)
+        if not self._connection.send(encode_frame(ForwardedWrite(number, data))):
+            return ForwardedReply(number, None, RefusalCode.NO_LEADER, f"the connection to {self.address} is closed")
+        reply: asyncio.Future[ForwardedReply] = self._loop.create_future()
         self._waiting[number] = reply
+        self._waiting_bytes += len(data)
         try:
-            if not self._connection.send(encode_frame(ForwardedWrite(number, data))):
-                return ForwardedReply(number, None, RefusalCode.NO_LEADER, f"the connection to {self.address} is closed")
             return await reply
         finally:
-            self._waiting.pop(number, None)
+            del self._waiting[number]
+            self._waiting_bytes -= len(data)
             if self._closes_when_answered and not self._waiting:
                 self.close()
 
     def _on_handshake(self, frame: bytes) -> None:
+        assert self._connection is not None, "a reply comes over a connection"
         reply = decode_reply(frame)
-        if isinstance(reply, Welcome):
-            assert self._connection is not None, "a reply comes over a connection"
-            if why := self._tls.why_no_peer(self._connection.certificate, reply.node_id):
-                raise TransportError(f"{self.address} answers as node {reply.node_id}, but {why}")
-            self._connection.frames_from_now_on(self._on_reply, FRAME_BYTES_MAX)
-            settle(self._established, None)
+        if not isinstance(reply, Welcome):
+            reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
+            settle(self._established, ForwardingRefusedError(f"{self.address} does not accept forwarded writes: {reason}"))
+            self._refused_until = self._loop.time() + REFUSAL_S
+            self.close()
             return
-        reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
-        raise TransportError(f"{self.address} does not accept forwarded writes: {reason}")
+        if why := self._tls.why_no_peer(self._connection.certificate, reply.node_id):
+            raise TransportError(f"it answers as node {reply.node_id}, but {why}")
+        self._connection.frames_from_now_on(self._on_reply, FRAME_BYTES_MAX)
+        settle(self._established, None)
 
     def _on_reply(self, frame: bytes) -> None:
         reply = decode_forwarded_reply(frame)
@@ -206,8 +263,7 @@ class ForwardingConnection:
             settle(waiting, reply)
 
     def _on_lost(self, reason: str) -> None:
-        if not self._established.done():
-            self._established.set_exception(TransportError(f"{self.address} does not accept forwarded writes: {reason}"))
+        self._abort(reason)
         detail = f"the connection to {self.address} broke: {reason}; the write may or may not be committed"
         for number, waiting in self._waiting.items():
             settle(waiting, ForwardedReply(number, None, RefusalCode.OUTCOME_UNKNOWN, detail))

@@ -18,7 +18,7 @@ ENDPOINT_HINT: Final = (
 
 _URL: Final = re.compile(r"((?i:https?))://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9_][A-Za-z0-9_.-]*)(?::(\d{1,5}))?(?:[/?#]\S*)?")
 
-_ROUTE: Final = re.compile(r"/(?:livez|readyz|metrics|openapi\.json|v1/[a-z][^/]*(?:/.*)?)$")
+_ROUTE: Final = re.compile(r"/(?:livez|readyz|leaderz|metrics|openapi\.json|v1/[a-z][^/]*(?:/.*)?)$")
 """Matches an API route at the end of a URL that was copied from a request."""
 
 

@@ -233,6 +233,8 @@ class FakeNode:
     cluster = "demo"
     cluster_id = "c" * 32
     has_store = True
+    forwarder = None
+    forwards_writes = False
     application = None
     application_version = ""
     set_aside = None

@@ -97,7 +97,9 @@ async def test_the_bearer_scheme_is_not_case_sensitive(node, client):
 
 
 @pytest.mark.parametrize("headers", [{}, {"authorization": "Bearer wrong"}, {"x-raft-cluster": "d" * 32}], ids=str)
-@pytest.mark.parametrize("path", ["/v1/status", "/v1/kv/k", "/livez", "/readyz", "/nowhere", "/v1/trigger/elect"])
+@pytest.mark.parametrize(
+    "path", ["/v1/status", "/v1/kv/k", "/livez", "/readyz", "/leaderz", "/nowhere", "/v1/trigger/elect"]
+)
 async def test_an_unknown_client_learns_nothing_about_the_node(node, client, path, headers):
     node.security = secured()
     node.fail("the disk at /var/lib/orders is full")

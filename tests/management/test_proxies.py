@@ -1,4 +1,4 @@
-"""A node behind a proxy. The tests with nginx use the configuration in docs/http-api.md."""
+"""A node behind a proxy. The tests with nginx use the configuration in docs/balancers.md."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.ports import free_ports
 from tests.server.node_files import Files
 
 TRUSTED = (ip_network("10.0.0.0/24"), ip_network("127.0.0.1"))
-SECTION = (Path(__file__).parents[2] / "docs/http-api.md").read_text().partition("## Behind nginx")[2]
+SECTION = (Path(__file__).parents[2] / "docs/balancers.md").read_text().partition("## Behind nginx")[2]
 LOGIN = """
     listen 127.0.0.1:%d;
     gzip on; gzip_types *; gzip_min_length 1;

@@ -117,6 +117,21 @@ async def test_a_node_that_cannot_serve_is_alive_but_not_ready_and_says_why(node
     assert (reply.status_code, reply.json()["code"]) == (503, "not_ready")
     assert reason in reply.json()["detail"]
     assert (await client.get("/livez")).status_code == 200
+    assert (await client.get("/leaderz")).status_code == 503
+
+
+@pytest.mark.parametrize(
+    ("state", "status"),
+    [
+        ({}, 200),
+        ({"state": ServerState.FOLLOWER, "leader": 2}, 503),
+        ({"alarms": (Alarm("no_quorum", "no quorum answered", ""),)}, 503),
+    ],
+    ids=["leader", "follower", "leader without a quorum"],
+)
+async def test_only_a_leader_with_a_quorum_passes_the_leader_probe(node, client, state, status):
+    node.raft.change(**state)
+    assert [status] * 2 == [(await client.request(method, "/leaderz")).status_code for method in ("GET", "OPTIONS")]
 
 
 async def test_a_node_is_ready_once_it_has_caught_up_after_each_return(node, client, monkeypatch):

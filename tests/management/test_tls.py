@@ -41,7 +41,7 @@ ACCEPT_ALL = b"x-anything: 1\r\n"
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory):
     made = Authority(tmp_path_factory.mktemp("ca"))
-    made.node(1)
+    made.node(1, "demo", "raft-client", "*.raft.data.svc")
     for name in ("writer", "reader", "stranger"):
         made.client(name)
     return made
@@ -86,6 +86,22 @@ async def test_the_certificate_decides_where_there_is_no_token(endpoint, name, s
     connection = await endpoint.connect(name)
     assert statuses == (await ask(connection, PUT % header), await ask(connection, GET))
     assert await ask(connection, PUT % b"authorization: Bearer wrong\r\n") == 401
+    connection[1].close()
+
+
+@pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [
+        (b"raft-client:9101", 200),
+        (b"RAFT-0.raft.data.svc.", 200),
+        (b"raft-client.example.com", 403),
+        (b"raft.data.svc", 403),
+    ],
+)
+async def test_the_names_in_the_node_s_certificate_are_accepted_as_hosts(endpoint, host, status, header):
+    connection = await endpoint.connect("writer")
+    assert await ask(connection, (PUT % header).replace(b"localhost", host)) == status
     connection[1].close()
 
 

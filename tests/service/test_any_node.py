@@ -9,7 +9,7 @@ import asyncio
 import pytest
 
 from raft_engine import ExactlyOnce, ForwardToLeader, OutcomeUnknown, Rejected, StorageFailed
-from raft_engine.service import forwarder
+from raft_engine.api import write_forwarder
 from raft_engine.types.metrics import RuntimeFlags
 from tests.service.services import NO_TICKS, Counter, Services
 from tests.steady_clock import real_clock
@@ -54,7 +54,7 @@ async def test_without_waiting_for_the_other_members_a_write_works_as_soon_as_th
     services = Services(tmp_path)
     await services.start(1, wait_s=0)
     with monkeypatch.context() as patch:
-        patch.setattr(forwarder, "RETRY_S", 3600)  # if the time runs out during an attempt, the outcome is unknown
+        patch.setattr(write_forwarder, "RETRY_S", 3600)  # if the time runs out during an attempt, the outcome is unknown
         with pytest.raises(ForwardToLeader):
             await services.rafts[1].client_write(b"1", forward=True, timeout_s=0.2)
     write = asyncio.ensure_future(services.rafts[1].client_write(b"2", forward=True, timeout_s=30))

@@ -191,9 +191,9 @@ async def test_bootstrap_requests_and_forwarded_writes_take_tls(start, authority
     await connection.open(CLUSTER, CLUSTER_ID)
     assert (await connection.write(b"x")).log_id == BEFORE_LOG
     tls.use(tls.loaded)
-    assert connection.is_up_to_date
+    assert connection.is_reusable
     tls.use(None)
-    assert not connection.is_up_to_date
+    assert not connection.is_reusable
     connection.retire()
 
 

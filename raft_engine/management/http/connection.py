@@ -147,9 +147,6 @@ class Connection(ParsingConnection):
     def _take(self, fast_path: FastPath, data: bytes) -> None:
         """Begin the plain requests in `data`. The first other request goes to the parser, with
         everything after it. So does everything after a call.
-
-        Consecutive writes run concurrently, because the log keeps their order. Consecutive reads
-        also run concurrently, because their order does not matter (RFC 9112 9.3.2).
         """
         at, end, slots = 0, len(data), self._slots
         while at < end:
@@ -159,7 +156,7 @@ class Connection(ParsingConnection):
                 if not slots and self.begun == NEVER:
                     self.begun = self.loop.time()
                 return
-            if not request or request is MORE or request.call or (slots and slots[-1].is_read != (request.value is None)):
+            if not request or request is MORE or request.call or (slots and slots[-1].holds_up(request)):
                 if slots or not self._slots_max:
                     self._hold(data[at:])
                 elif request is not None and request.call:

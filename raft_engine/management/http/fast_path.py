@@ -15,7 +15,8 @@ paths equal:
   and known headers that have no effect here and occur once. All other requests go unchanged to the
   parser and the application, which also produce every refusal.
 - Replies are sent in the order of the requests. A request with another method, or a request for the
-  parser, waits until all earlier requests are answered.
+  parser, waits until all earlier requests are answered. So does a write on a node that forwards
+  writes, because a second attempt could let a later write overtake it.
 - The replies are the same as without the fast path (tests/management/test_fast_path.py).
 
 A key-value request goes straight to the engine. A call of `connect` may wait for long, so it runs
@@ -46,6 +47,7 @@ from raft_engine.management.authentication import digest_of
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import PlainCall
+from raft_engine.management.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem
 from raft_engine.management.request_response import (
     DEFAULT_WAIT_S,
@@ -61,6 +63,7 @@ from raft_engine.management.routes.calls import routes
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, unreadable, write_timed_out, written_reply
 from raft_engine.management.routes.kv_table import ITEM, OCTETS
 from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, fetch
+from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
@@ -245,7 +248,7 @@ class FastPath:
         if security is not self.security:
             self.security = security
             self._heads.clear()
-        head = _read_head(block, security)
+        head = _read_head(block, security, self.context.node.tls)
         if head is not None:
             if len(self._heads) >= HEADS_MAX:
                 self._heads.clear()
@@ -348,7 +351,20 @@ class Slot:
     mypyc could not call a struct's methods directly.
     """
 
-    __slots__ = ("answered", "begun", "fast_path", "is_next", "is_read", "key", "raft", "reply", "security", "ticket")
+    __slots__ = (
+        "answered",
+        "begun",
+        "fast_path",
+        "forwardable",
+        "forwarding",
+        "is_next",
+        "is_read",
+        "key",
+        "raft",
+        "reply",
+        "security",
+        "ticket",
+    )
 
     def __init__(self, fast_path: FastPath, answered: Callable[[], None], request: Request, is_next: bool) -> None:
         self.fast_path = fast_path
@@ -361,19 +377,36 @@ class Slot:
         self.reply: bytes | None = None
         self.raft: Raft | None = None
         self.ticket: Ticket | None = None
+        self.forwardable: bytes | None = None
+        """The command of a write, if the node forwards writes."""
+        self.forwarding: asyncio.Task[None] | None = None
 
     @property
     def method(self) -> str:
         return "GET" if self.is_read else "PUT"
 
+    def holds_up(self, following: Request) -> bool:
+        """Return whether the next request of the connection must wait for the reply to this one.
+
+        Consecutive reads run concurrently, because their order does not matter (RFC 9112 9.3.2). So do
+        consecutive writes if they go straight to the log, which keeps their order.
+        """
+        return self.is_read != (following.value is None) or self.forwardable is not None
+
     def begin(self, request: Request) -> None:
         """Pass the request to the engine. Any error becomes the reply."""
         context = self.fast_path.context
         try:
-            self.raft = raft = context.node.raft or context.raft()
+            node = context.node
+            self.raft = raft = node.raft or context.raft()
             value = request.value
             if value is not None:
                 data = encode_plain_put(request.key, value)
+                if node.forwards_writes and (forwarder := node.forwarder) is not None:
+                    self.forwardable = data
+                    if forwarder.has_other_leader:
+                        self.forwarding = asyncio.create_task(self._forward(forwarder, data))
+                        return
                 ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
                 if ticket is None:
                     check_can_apply(raft, context.node.store, data)
@@ -395,9 +428,26 @@ class Slot:
     def written(self, outcome: WriteOutcome | Refusal) -> None:
         if isinstance(outcome, WriteOutcome):
             self.reply = self.fast_path.written(outcome)
+            self.answered()
+            return
+        forwarder = self.fast_path.context.node.forwarder
+        if forwarder is not None and self.forwardable is not None and needs_leader(outcome):
+            self.forwarding = asyncio.create_task(self._forward(forwarder, self.forwardable))
         else:
-            self.reply = self.fast_path.problem("PUT", refusal_problem(outcome))
-        self.answered()
+            self._reply(self.fast_path.problem("PUT", refusal_problem(outcome)))
+
+    async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
+        fast_path = self.fast_path
+        try:
+            outcome = await forwarder.outcome_of(data, self.begun + DEFAULT_WAIT_S - fast_path.now())
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(fast_path.problem("PUT", as_problem(error)))
+            return
+        if isinstance(outcome, WriteOutcome):
+            self._reply(fast_path.written(outcome))
+        else:
+            problem = write_timed_out(DEFAULT_WAIT_S) if outcome is None else refusal_problem(outcome)
+            self._reply(fast_path.problem("PUT", problem))
 
     def readable(self, outcome: Outcome) -> None:
         if not isinstance(outcome, ReadOutcome):
@@ -431,6 +481,8 @@ class Slot:
 
     def time_out(self) -> None:
         """Stop waiting. The outcome is unknown, unless the request is a write that was not appended."""
+        if self.forwarding is not None:  # the forwarder has the same deadline, and knows whether it has sent the write
+            return
         if self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket):
             problem = refusal_problem(not_taken(DEFAULT_WAIT_S))
         elif self.method == "PUT":
@@ -449,6 +501,8 @@ class Slot:
         """Drop the ticket: the engine's answer is no longer needed."""
         if self.raft is not None and self.ticket is not None:
             self.raft.forget(self.ticket)
+        if self.forwarding is not None:
+            self.forwarding.cancel()
 
     def _reply(self, reply: bytes) -> None:
         self.reply = reply
@@ -497,7 +551,7 @@ def _key(target: bytes) -> bytes | None:
     return target if 1 <= len(target) <= KEY_BYTES_MAX else None
 
 
-def _read_head(block: bytes, security: Security) -> Head | None:
+def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
     """Return the parsed header block, or None if the block is not plain."""
     headers: HeaderList = []
     for line in block.split(b"\r\n")[:-1]:
@@ -518,7 +572,7 @@ def _read_head(block: bytes, security: Security) -> Head | None:
         return None
     try:
         fields = read_fields(headers)
-        admit_origin(security, fields)
+        admit_origin(security, tls, fields)
     except ProblemError:
         return None
 

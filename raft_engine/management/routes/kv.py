@@ -39,6 +39,7 @@ from raft_engine.management.access import Role
 from raft_engine.management.authentication import check_again
 from raft_engine.management.conditions import Preconditions, check_untagged, read_preconditions
 from raft_engine.management.context import Context
+from raft_engine.management.forwarded_keys import needs_leader
 from raft_engine.management.problems import ProblemError, malformed, refusal_problem
 from raft_engine.management.request_response import (
     DEFAULT_WAIT_S,
@@ -59,6 +60,7 @@ from raft_engine.management.request_response import (
     read_expectation,
     read_query,
     unescape,
+    wants_proxy,
     wants_redirect,
 )
 from raft_engine.management.request_state import state_of
@@ -161,7 +163,7 @@ class KeyValueRoutes:
 
     async def _put(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)
-        options = _write_options(scope)
+        options = self._write_options(scope)
         wanted = read_preconditions(fields)
         repeat_key = idempotency_key(fields)
         if fields.content_range is not None:  # RFC 9110 14.5
@@ -171,23 +173,28 @@ class KeyValueRoutes:
             detail = "the body is a multipart form, which would be stored whole as the value"
             raise malformed(detail, "send the value itself: curl -T FILE, without -F")
         value = await read_body(receive, fields, VALUE_BYTES_MAX)
-        self._context.check_expectation(options.expect)
+        self._check_expectation(scope, options.expect)
         outcome = await self._write_if(
-            key, wanted, options.timeout_s, repeat_key, lambda condition: encode_put(key, value, condition, repeat_key)
+            scope,
+            key,
+            wanted,
+            options.timeout_s,
+            repeat_key,
+            lambda condition: encode_put(key, value, condition, repeat_key),
         )
         return written_reply(outcome, repeat_key)
 
     async def _delete(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)
-        options = _write_options(scope)
+        options = self._write_options(scope)
         wanted = read_preconditions(fields)
         repeat_key = idempotency_key(fields)
         if media_type(fields) == JSON:  # other bodies have no meaning (RFC 9110 9.3.5)
             body = decode_json(await read_body(receive, fields, JSON_BODY_BYTES_MAX), fields, self._mutation)
-            self._context.check_expectation(body.expect)
-        self._context.check_expectation(options.expect)
+            self._check_expectation(scope, body.expect)
+        self._check_expectation(scope, options.expect)
         outcome = await self._write_if(
-            key, wanted, options.timeout_s, repeat_key, lambda condition: encode_delete(key, condition, repeat_key)
+            scope, key, wanted, options.timeout_s, repeat_key, lambda condition: encode_delete(key, condition, repeat_key)
         )
         return written_reply(outcome, repeat_key)
 
@@ -195,6 +202,7 @@ class KeyValueRoutes:
         """Delete the next keys of a prefix. If a client changes one of them meanwhile, try again with fewer keys."""
         query = read_query(scope["query_string"], DELETE_QUERY)
         check_untagged(fields, "DELETE")
+        self._choose_forwarding(scope, query)
         if "upto_revision" not in query or not query.keys() & {"prefix", "prefix_base64"}:
             hint = "name the keys to delete: DELETE /v1/kv?prefix=sessions/&upto_revision=N"
             raise malformed("prefix and upto_revision are both required", hint)
@@ -203,31 +211,38 @@ class KeyValueRoutes:
         now = asyncio.get_running_loop().time
         deadline = now() + _timeout_s(query)
         await self._until_readable(query)
-        limit, has_rivals = OPERATIONS_MAX if after else FIRST_KEYS, False
+        limit = OPERATIONS_MAX if after else FIRST_KEYS
+        has_rivals = False
         while True:
             self._context.raft()  # a stopped engine has no store
             store = self._context.node.store
             check_absence_is_proved(store)
             alone_upto = store.last_applied.index + 1
             part = await ask(store, partial(next_deletion, store, prefix, after, revision, limit))
-            if not part.data or isinstance((await self._write(part.data, max(0.0, deadline - now()))).result, Applied):
+            if not part.data:
                 break
-            limit, has_rivals = max(1, limit // 4), True
+            outcome = await self._write(scope, part.data, max(0.0, deadline - now()))
+            if isinstance(outcome.result, Applied):
+                has_rivals |= max(outcome.log_id.index, store.last_applied.index) > alone_upto
+                break
+            limit = max(1, limit // 4)
+            has_rivals = True
+            if store.last_applied.index < outcome.log_id.index:  # a follower has not seen the rival's write yet
+                await self._until_readable(query)
         if part.data and part.following is not None:
-            has_rivals |= store.last_applied.index > alone_upto
             await ask(store, partial(store.yield_to_writers, min(YIELD_S, (deadline - now()) / 2), are_active=has_rivals))
         return json_reply(schema.DeletionReply(part.deleted, part.kept, part.following))
 
     async def _operate(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
-        options = _write_options(scope)
+        options = self._write_options(scope)
         check_untagged(fields, "POST")
         body = await read_body(receive, fields, OPERATIONS_BODY_BYTES_MAX)
         repeat_key = idempotency_key(fields)
         if len(body) > SHORT_BODY_BYTES:
             await self._turns.take(len(body))
         data = self._encoded(scope, body, repeat_key)
-        self._context.check_expectation(options.expect)
-        return written_reply(await self._write(data, options.timeout_s), repeat_key)
+        self._check_expectation(scope, options.expect)
+        return written_reply(await self._write(scope, data, options.timeout_s), repeat_key)
 
     def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
         """Return the entry's data for a body.
@@ -243,11 +258,33 @@ class KeyValueRoutes:
             data = encode_operations(operations, repeat_key)
         except ValueError as error:
             raise malformed(str(error)) from error
-        self._context.check_expectation(request.expect)
+        self._check_expectation(scope, request.expect)
         return data
+
+    def _write_options(self, scope: Scope) -> _WriteOptions:
+        query = read_query(scope["query_string"], WRITE_QUERY)
+        self._choose_forwarding(scope, query)
+        return _WriteOptions(_timeout_s(query), read_expectation(query))
+
+    def _choose_forwarding(self, scope: Scope, query: dict[str, bytes]) -> None:
+        """Decide what this node does with a write if it does not lead."""
+        state = state_of(scope)
+        if wants_proxy(query):
+            state.forwards = True
+        elif wants_redirect(query):
+            state.wants_redirect = True
+        elif state.headers.x_raft_node is None:  # a request that names its node is meant for no other node
+            state.forwards = self._context.node.forwards_writes
+
+    def _check_expectation(self, scope: Scope, expect: schema.ExpectBody | None) -> None:
+        """Check an expectation about this node. It says nothing about another node, so its write is not forwarded."""
+        if expect is not None:
+            self._context.check_expectation(expect)
+            state_of(scope).forwards = False
 
     async def _write_if(
         self,
+        scope: Scope,
         key: bytes,
         wanted: Preconditions | None,
         timeout_s: float,
@@ -265,7 +302,7 @@ class KeyValueRoutes:
         """
         condition = None if wanted is None else wanted.as_condition()
         if wanted is None or condition is not None:
-            return await self._write(encode(condition), timeout_s)
+            return await self._write(scope, encode(condition), timeout_s)
         if repeat_key is not None:
             hint = "name one revision in If-Match, or use If-None-Match: *"
             raise malformed("a request with an Idempotency-Key can have only a single condition", hint)
@@ -280,7 +317,7 @@ class KeyValueRoutes:
             is_allowed = wanted.allow(revision)
             unchanged = Condition(revision=revision, absent=revision is None)
             data = encode(unchanged) if is_allowed else encode_operations([Check(key, revision)])
-            outcome = await self._write(data, deadline - now())
+            outcome = await self._write(scope, data, deadline - now())
             if isinstance(outcome.result, ConditionFailed):
                 revision = outcome.result.revision
             elif is_allowed:
@@ -295,18 +332,30 @@ class KeyValueRoutes:
         detail = "other writes kept changing the key; nothing was written"
         raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint="try again later")
 
-    async def _write(self, data: bytes, timeout_s: float) -> WriteOutcome:
+    async def _write(self, scope: Scope, data: bytes, timeout_s: float) -> WriteOutcome:
         raft = self._context.raft()
+        forwarder = self._context.node.forwarder if state_of(scope).forwards else None
+        if forwarder is not None and forwarder.has_other_leader:
+            outcome = await forwarder.outcome_of(data, timeout_s)
+        else:
+            now = asyncio.get_running_loop().time
+            deadline = now() + timeout_s
+            outcome = await self._write_here(raft, data, timeout_s)
+            if forwarder is not None and needs_leader(outcome):
+                outcome = await forwarder.outcome_of(data, deadline - now())
+        if isinstance(outcome, Refusal):
+            raise refusal_problem(outcome)
+        if outcome is None:
+            raise write_timed_out(timeout_s)
+        return outcome
+
+    async def _write_here(self, raft: Raft, data: bytes, timeout_s: float) -> WriteOutcome | Refusal | None:
         if self._context.node.has_store:
             check_can_apply(raft, self._context.node.store, data)
             outcome = await _answered(raft, lambda done: raft.submit_write(data, done), timeout_s)
         else:
             outcome = await _answered(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
-        if isinstance(outcome, Refusal):
-            raise refusal_problem(outcome)
-        if outcome is None:
-            raise write_timed_out(timeout_s)
-        assert isinstance(outcome, WriteOutcome), outcome
+        assert isinstance(outcome, WriteOutcome | Refusal | None), outcome
         return outcome
 
     # -- reading -----------------------------------------------------------------------------------
@@ -381,17 +430,8 @@ async def _answered(
 class _WriteOptions(NamedTuple):
     """The query parameters of a write."""
 
-    timeout_s: float = DEFAULT_WAIT_S
-    expect: schema.ExpectBody | None = None
-
-
-def _write_options(scope: Scope) -> _WriteOptions:
-    query_string: bytes = scope["query_string"]
-    if not query_string:
-        return _WriteOptions()
-    query = read_query(query_string, WRITE_QUERY)
-    state_of(scope).wants_redirect = wants_redirect(query)
-    return _WriteOptions(_timeout_s(query), read_expectation(query))
+    timeout_s: float
+    expect: schema.ExpectBody | None
 
 
 def _timeout_s(query: dict[str, bytes]) -> float:

@@ -16,7 +16,7 @@ OCTETS: Final = "application/octet-stream"
 WRITE_QUERY: Final = ("timeout", "forward", "expect")
 READ_QUERY: Final = ("consistency", "timeout")
 LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64", "packed", *READ_QUERY)
-DELETE_QUERY: Final = ("prefix", "upto_revision", "after", "prefix_base64", "after_base64", "timeout")
+DELETE_QUERY: Final = ("prefix", "upto_revision", "after", "prefix_base64", "after_base64", "timeout", "forward")
 
 
 _CONDITIONS: Final = ("If-Match", "If-None-Match")
@@ -42,7 +42,7 @@ KV_ENDPOINTS: Final = (
     _write(
         method="PUT",
         path=ITEM,
-        summary="Write a value. The node replies once the write is durable on a quorum and applied locally.",
+        summary="Write a value. The node replies once the write is durable on a quorum and applied on the leader.",
         request=OCTETS,
         headers=_CONDITIONS,
     ),
@@ -76,7 +76,7 @@ KV_ENDPOINTS: Final = (
         method="DELETE",
         path=COLLECTION,
         role=Role.WRITE,
-        summary="Delete one batch of keys with a prefix, except those below raftctl/. Repeat until `next_base64` is null. Leader only.",
+        summary="Delete one batch of keys with a prefix, except those below raftctl/. Repeat until `next_base64` is null.",
         query=DELETE_QUERY,
         replies={200: schema.DeletionReply},
         codes=tuple(dict.fromkeys((*_WRITE_CODES, *_READ_CODES))),

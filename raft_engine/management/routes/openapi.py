@@ -42,7 +42,8 @@ _ANY_MUTATION: Final = ("idempotency_key_in_use", "idempotency_key_reused")
 _PARAMETERS: Final[dict[str, str]] = {
     "since": "The ETag of the status that the caller already has.",
     "wait": "How long to wait for the effect: 500ms, 5s, 2m or 0. The default is 5s, or 0 for a long poll.",
-    "forward": "With `redirect`, a node that does not lead replies 307 with the leader's address.",
+    "forward": "With `redirect`, a node that does not lead replies 307 with the leader's address. "
+    "With `proxy`, it passes a write of keys on to the leader.",
     "expect": 'The same as `expect` in the body, as JSON, for clients that send no body: {"term":7}.',
     "at": "The log index of a barrier that was created with `digest` set to true.",
     "consistency": "linearizable (default), lease or stale.",

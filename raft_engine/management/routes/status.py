@@ -39,6 +39,20 @@ async def readyz(call: Call) -> Reply:
     return json_reply(schema.ProbeReply("ready"))
 
 
+@routes.add(
+    "GET /leaderz",
+    Role.OPEN,
+    "Return 200 if the node is ready, leads, and reaches a quorum, otherwise 503 with the reason.",
+    replies={200: schema.ProbeReply},
+    codes=("not_ready",),
+)
+async def leaderz(call: Call) -> Reply:
+    reason = await call.context.readiness.why_not_leading()
+    if reason is not None:
+        raise ProblemError("not_ready", reason)
+    return json_reply(schema.ProbeReply("leader"))
+
+
 @routes.add("GET /metrics", Role.MONITOR, "Metrics for Prometheus.", replies={200: "text/plain"})
 async def metrics_text(call: Call) -> Reply:
     node = call.context.node

@@ -1,0 +1,196 @@
+"""Writes on any node: waits for a leader, and passes each write on to it.
+
+A write is sent again only after an answer that says that it was not appended, so it is never applied
+twice. The receiving node appends the write or refuses it, and never passes it on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Final
+
+from raft_engine.api.engine_view import outline_of
+from raft_engine.api.pending_write import timed_out
+from raft_engine.api.raft import Raft
+from raft_engine.errors import (
+    ForwardToLeader,
+    OutcomeUnknown,
+    Overloaded,
+    RaftError,
+    Rejected,
+    Stopped,
+    TransportError,
+    refused,
+)
+from raft_engine.transport.credentials import NodeTls
+from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
+from raft_engine.types.log_id import LogId
+from raft_engine.types.metrics import Outline, RaftMetrics
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
+
+RETRY_S = 0.05
+"""The time between two attempts, a fraction of an election timeout. A change of leader ends the
+wait early.
+"""
+WATCH_S: Final = 0.25
+"""How often the leader is checked while writes wait for its answer."""
+FORMER_LEADER_S = 2.0
+"""How long a former leader has to answer the writes that it was sent. After a transfer of leadership,
+it knows their outcomes at once."""
+_NOT_DONE: Final = frozenset({RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER, RefusalCode.NO_QUORUM, RefusalCode.OVERLOADED})
+
+
+class Attempt:
+    """The state of a write across its attempts.
+
+    Attributes:
+        is_sent: Whether a leader may have accepted the write.
+        is_checked: Whether the data has been checked. A leader checks it when it submits the write.
+        trouble: Why the last attempt failed.
+    """
+
+    is_sent = is_checked = False
+    trouble: RaftError | None = None
+
+
+class WriteForwarder(ABC):
+    """Forwards the writes of one node. It is used on that node's event loop.
+
+    A subclass decides where a write's result comes from, and which refusals are worth another attempt.
+    """
+
+    def __init__(self, raft: Raft, cluster: Callable[[], tuple[str, str]], tls: NodeTls) -> None:
+        """Create the forwarder. `cluster` returns the name and id of the cluster."""
+        self.raft = raft
+        self._cluster = cluster
+        self._tls = tls
+        self._connection: ForwardingConnection | None = None
+        self._watch: asyncio.TimerHandle | None = None
+
+    @abstractmethod
+    async def _write_here(self, data: bytes) -> WriteOutcome:
+        """Write on this node, which leads."""
+
+    @abstractmethod
+    async def _pass_on(self, seen: Outline | RaftMetrics, data: bytes, attempt: Attempt) -> WriteOutcome:
+        """Write on the leader with `_send`, and find the result."""
+
+    @abstractmethod
+    async def _is_final(self, error: RaftError) -> bool:
+        """Return whether the caller gets this refusal at once, instead of another attempt."""
+
+    @abstractmethod
+    def _no_leader(self, detail: str) -> RaftError:
+        """Return the error for a write that found no leader."""
+
+    def close(self) -> None:
+        if self._watch is not None:
+            self._watch.cancel()
+        if self._connection is not None:
+            self._connection.close()
+        self._watch = self._connection = None
+
+    async def write(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
+        """Return when `data` is durable on a quorum, and its result is known.
+
+        Raises:
+            ForwardToLeader, Overloaded, Rejected: The write was not applied.
+            OutcomeUnknown: The write may have been applied.
+            Fatal: The engine has stopped.
+        """
+        attempt = Attempt()
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._write(data, attempt)
+        except TimeoutError as error:
+            cause = self.raft.why_not_committed()
+            if attempt.is_sent:
+                raise OutcomeUnknown(timed_out(timeout_s, cause)) from error
+            if isinstance(attempt.trouble, Overloaded):
+                raise attempt.trouble from error
+            if isinstance(attempt.trouble, TransportError):
+                cause = cause or str(attempt.trouble)
+            because = f": {cause}" if cause else ""
+            raise self._no_leader(f"no leader accepted the write in time{because}; the write was not applied") from error
+
+    async def _write(self, data: bytes, attempt: Attempt) -> WriteOutcome:
+        while True:
+            try:
+                seen = outline_of(self.raft)
+                if seen.leader == self.raft.node_id:
+                    attempt.is_sent = True
+                    return await self._write_here(data)
+                if not attempt.is_checked:
+                    self.raft._check_data(data)  # noqa: SLF001 (not for applications)
+                    attempt.is_checked = True
+                if seen.leader is None:  # submit nothing, so that a timeout leaves no doubt
+                    self.raft._check_running()  # noqa: SLF001 (not for applications)
+                    raise self._no_leader("no leader is known")
+                return await self._pass_on(seen, data, attempt)
+            except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:
+                attempt.is_sent = False
+                attempt.trouble = error
+                if await self._is_final(error):
+                    raise
+            await self.raft.wait_change(self.raft.version, RETRY_S)
+
+    async def _send(self, seen: Outline | RaftMetrics, data: bytes, attempt: Attempt) -> tuple[LogId, bytes]:
+        """Send a write to the leader. Return the entry that the leader has applied, and the result if it sent one.
+
+        Raises:
+            TransportError, ForwardToLeader, Overloaded, Rejected: The write was not applied.
+            OutcomeUnknown: The write may have been applied.
+        """
+        address = _address_of_leader(seen)
+        if address is None:  # this node was wiped
+            detail = f"node {seen.leader} leads, and this node does not know its address yet"
+            raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail, seen.leader))
+        connection = self._connection_to(address)
+        self._watch = self._watch or asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
+        await connection.open(*self._cluster())
+        attempt.is_sent = True
+        reply = await connection.write(data)
+        if reply.log_id is None:
+            raise _error(reply)
+        return reply.log_id, reply.result
+
+    def _connection_to(self, address: str) -> ForwardingConnection:
+        known = self._connection
+        if known is not None:
+            if known.address != address:
+                known.retire(FORMER_LEADER_S)
+            elif known.is_reusable:
+                return known
+            else:
+                known.retire()
+        self._connection = ForwardingConnection(address, self._tls)
+        return self._connection
+
+    def _check_leader(self) -> None:
+        """Stop waiting for a node that has been replaced as the leader, because it may hang."""
+        self._watch = None
+        connection = self._connection
+        if connection is None or not connection.is_awaited:
+            return
+        if _address_of_leader(outline_of(self.raft)) in {None, connection.address}:
+            self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
+        else:
+            connection.retire(FORMER_LEADER_S)
+            self._connection = None
+
+
+def _address_of_leader(seen: Outline | RaftMetrics) -> str | None:
+    """Return the leader's raft address, or None if the leader or its address is unknown."""
+    leader = None if seen.leader is None else seen.membership.membership.nodes.get(seen.leader)
+    return None if leader is None else leader.raft
+
+
+def _error(reply: ForwardedReply) -> RaftError:
+    code = reply.code or RefusalCode.OUTCOME_UNKNOWN
+    if code is RefusalCode.TARGET_REFUSED:
+        return Rejected(reply.detail)
+    if code not in _NOT_DONE:
+        code = RefusalCode.OUTCOME_UNKNOWN
+    return refused(Refusal(code, reply.detail, reply.leader))

@@ -1,0 +1,76 @@
+"""A real HAProxy in front of the lived-in cluster, with the configuration of docs/balancers.md."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+
+import httpx
+import pytest
+
+from tests.acceptance.cluster import wait_until
+from tests.acceptance.lived_in import LEARNER, LivedIn
+from tests.ports import free_ports
+from tests.samples import sections
+
+HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
+PAGE = sections("balancers.md")
+NAME = "orders.example.com"
+
+
+def block(heading: str, language: str) -> str:
+    return re.search(rf"```{language}\n(.*?)```", PAGE[heading], re.DOTALL)[1]
+
+
+def prepare_nodes(cluster: LivedIn) -> None:
+    """Give the nodes the settings of the page. `[security]` is the last section of their files."""
+    for node in cluster:
+        if "forward_writes" not in node.extra:
+            node.extra += block("HAProxy", "toml").replace("10.0.0.9", "127.0.0.1") + block("Forward writes", "toml")
+            cluster.write_config(node)
+            node.terminate()
+            node.start()
+            cluster.healthy()
+
+
+@contextmanager
+def haproxy(cluster: LivedIn, probe: str = "/readyz") -> Iterator[partial[httpx.Client]]:
+    """Run the balancer, and yield a function that makes a client of it. It has the certificate of a past member."""
+    if HAPROXY is None:
+        pytest.skip("HAProxy is not installed (Debian: haproxy)")
+    assert f"option httpchk GET {probe}" in PAGE["HAProxy"]
+    (port,) = free_ports(1)
+    folder = cluster.ca.parent
+    (folder / "orders.pem").write_text("".join((folder / f"node-{LEARNER}.{end}").read_text() for end in ("crt", "key")))
+    text = block("HAProxy", "haproxy").replace("/etc/haproxy", str(folder)).replace("/readyz", probe)
+    text = re.sub(r"10\.0\.0\.(\d):9101", lambda found: f"127.0.0.1:{cluster[int(found[1])].management_port}", text)
+    (folder / "haproxy.cfg").write_text(text.replace("bind :9100", f"bind 127.0.0.1:{port}"))
+    log = folder / "haproxy.log"
+    with log.open("wb") as output:
+        process = subprocess.Popen([HAPROXY, "-db", "-f", folder / "haproxy.cfg"], stdout=output, stderr=output)
+    client = partial(
+        httpx.Client,
+        base_url=f"https://localhost:{port}",
+        headers=cluster[1].headers | {"host": NAME},
+        verify=ssl.create_default_context(cafile=cluster.ca),
+        trust_env=False,
+        timeout=90,
+    )
+
+    def answers() -> bool:
+        assert process.poll() is None, log.read_text()
+        with suppress(httpx.TransportError), client() as http:
+            return http.get("/livez").is_success
+        return False
+
+    try:
+        wait_until(answers, "HAProxy answers")
+        yield client
+    finally:
+        process.kill()
+        process.wait()
