@@ -200,6 +200,24 @@ def puts(options: Options) -> Iterator[Row]:
         yield memory
 
 
+def forwarded_puts(options: Options) -> Iterator[Row]:
+    """PUT at a follower, which passes it to the leader, at 1 and 64 connections."""
+    with ExitStack() as stack:
+        systems = _peers(stack, {})
+        etcds = list(systems)
+        systems["ours"] = stack.enter_context(Ours(settings="[kv]\nforward_writes = true", tree=installed_build()))
+        for connections, label in ((1, "1 connection"), (64, "64 connections")):
+            row = Row(f"PUT/s at a follower, {label}", "1/s", {"best etcd": 1.0, GRPC: 1.0})
+            for name in turns(list(systems), options.rounds):
+                with alone(systems, name) as system:
+                    follower = system.urls[(system.leader() + 1) % 3]
+                    row.add_rate(name, wrk(system, connections, options.seconds, url=follower))
+                    if name in etcds:
+                        row.add_rate(f"{name} gRPC", h2load(system, "Put", connections, options.seconds, url=follower))
+            add_best(row, etcds)
+            yield row
+
+
 def batch_cost(options: Options) -> Iterator[Row]:
     """The fixed cost of a batch: what a PUT costs each node when it is alone in its batch."""
     leader = Row("processor time of the leader outside the kernel for a lone PUT", "µs", {}, below=True)
@@ -393,6 +411,7 @@ def snapshot_stall(options: Options) -> Iterator[Row]:
 
 ENGINE_GROUPS: dict[str, Group] = {
     "puts": puts,
+    "forwarded-puts": forwarded_puts,
     "batch-cost": batch_cost,
     "batches": batches,
     "reads": reads,

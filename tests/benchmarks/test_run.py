@@ -167,6 +167,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
     listed = [line.split()[0] for line in capsys.readouterr().out.splitlines()]
     assert [
         "puts",
+        "forwarded-puts",
         "batch-cost",
         "batches",
         "reads",
