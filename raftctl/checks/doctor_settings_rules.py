@@ -21,7 +21,7 @@ from raftctl.text import listed, node_list, quoted
 
 _OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
 """Settings that decide which peers and clients are admitted."""
-_SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "security.trusted_proxies")
+_SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "kv.", "security.trusted_proxies")
 """Settings that should be equal on all nodes. The others are specific to a node, or have a rule of
 their own.
 """

@@ -81,6 +81,12 @@ def test_a_further_machine_inherits_what_a_script_does_not_set(tmp_path, header)
     assert (raft.heartbeat_interval_ms, raft.election_timeout_max_ms) == (41, 900)
 
 
+def test_a_further_machine_forwards_writes_like_the_others(tmp_path):
+    folder, first = describe(tmp_path)
+    append(first / "node.toml", "[kv]\nforward_writes = true\n")
+    assert load_node_config(further_machine(folder)).forward_writes
+
+
 def test_appended_tables_override_inherited_ones():
     rng = random.Random(1)
 

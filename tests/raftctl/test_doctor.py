@@ -552,7 +552,7 @@ def test_nodes_without_an_admin_are_a_warning(cluster, raftctl):
     assert mentions(found(raftctl)["admin"]["evidence"], "nodes 1, 2 and 3", "admin")
 
 
-@pytest.mark.parametrize(("name", "code"), [("raft.heartbeat_interval_ms", 0), ("tls.refuse", 10)])
+@pytest.mark.parametrize(("name", "code"), [("raft.heartbeat_interval_ms", 0), ("kv.forward_writes", 0), ("tls.refuse", 10)])
 def test_settings_that_differ_are_named(cluster, raftctl, name, code):
     cluster.settings = {node: {"settings": {name: node // 3, "node_id": node}} for node in cluster.nodes}
     [one] = raftctl("doctor -o json", code=code).data["findings"]

@@ -16,7 +16,7 @@ from raft_engine.common.node_toml import as_plain_toml, parse_node_toml
 Settings = dict[str, Any]
 """Values by their full names, such as `tls.cert`."""
 SETTINGS_FILE: Final = ETC / "node.toml"
-TUNING: Final = ("raft.", "storage.", "security.trusted_proxies", "tls.refuse", "tls.accept_expired")
+TUNING: Final = ("raft.", "storage.", "kv.", "security.trusted_proxies", "tls.refuse", "tls.accept_expired")
 """The settings that only an operator writes, and that fit every machine of a cluster."""
 RELOADED: Final = ("tls.", "security.")
 """The settings that need no restart."""

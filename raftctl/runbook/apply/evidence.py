@@ -20,7 +20,7 @@ _NOT_LOADED = frozenset({"certificates_not_loaded", "tokens_not_loaded"})
 def outdated_settings(report: Report, reported: NodeSettings | CtlError) -> list[str]:
     """Return the tuning that a node has not taken from its node.toml. Nodes rewrite paths and addresses."""
     used = reported.settings if isinstance(reported, NodeSettings) else {}
-    tuning = {name: value for name, value in report.settings.items() if name.startswith(("raft.", "storage."))}
+    tuning = {name: value for name, value in report.settings.items() if name.startswith(("raft.", "storage.", "kv."))}
     return [name for name, value in tuning.items() if type(used.get(name)) is type(value) and used[name] != value]
 
 
