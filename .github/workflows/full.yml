@@ -19,7 +19,7 @@ jobs:
       fail-fast: false
       matrix:
         part: [tests, processes, etcd, simulator, specification, runbooks, crashes, storage, endurance, mutation, rehearsal,
-               dependencies, python, release]
+               kubernetes, dependencies, python, release]
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container:

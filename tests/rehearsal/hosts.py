@@ -31,6 +31,9 @@ def create_network() -> None:
 class Host:
     """A machine with the address 10.0.0.NUMBER, as in the manual. Its disks outlast `power_off`."""
 
+    image: object = IMAGE
+    """The directory with its files, or several with colons between them, the top one first."""
+
     def __init__(self, name: str, number: int) -> None:
         self.name = name
         self.address = f"10.0.0.{number}"
@@ -57,7 +60,7 @@ class Host:
             *("sh", "-c", 'echo $$ >"$0" && exec "$@"', self._cgroup / "cgroup.procs"),
             *("nsenter", f"--net=/run/netns/{self.name}"),
             *("unshare", "--mount", "--uts", "--ipc", "--cgroup", "--pid", "--kill-child"),
-            *(*CLEAN_ENVIRONMENT, "sh", BOOT, self.name, IMAGE, self._directory),
+            *(*CLEAN_ENVIRONMENT, "sh", BOOT, self.name, self.image, self._directory),
         ]
         console = self._directory / "console"
         with console.open("w") as output:

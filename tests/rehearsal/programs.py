@@ -39,10 +39,10 @@ def run(*words: object, timeout_s: float = DEADLINE_S) -> str:
     return ran.stdout
 
 
-def wait_until(condition: Callable[[], Any], what: str) -> Any:
+def wait_until(condition: Callable[[], Any], what: str, pause_s: float = 0.1) -> Any:
     """Return the first true result of `condition`."""
     end = time.monotonic() + DEADLINE_S
     while not (result := condition()):
         require(time.monotonic() < end, f"waited {DEADLINE_S} s in vain until {what}")
-        time.sleep(0.1)
+        time.sleep(pause_s)
     return result

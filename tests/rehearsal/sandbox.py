@@ -20,7 +20,8 @@ from typing import Final
 
 from tests.rehearsal.programs import Failure, attempt, require, run, wait_until
 
-CACHE: Final = Path("/var/cache/raftctl-rehearsal")
+CACHE: Final = Path("/var/cache", os.environ.get("REHEARSAL_NAME", "raftctl-rehearsal"))
+"""Rehearsals with different names share no directory, lock or cgroup, so they can run side by side."""
 SCRATCH: Final = CACHE / "run"
 HOSTS: Final = SCRATCH / "hosts"
 CONFINED: Final = ("setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--kill-child", "--mount-proc")

@@ -27,7 +27,7 @@ class Shell:
         self._transcript = transcript
         self._enter = "cd"
         self.home = computer.path(self.type("pwd").strip())
-        shutil.copytree(LAPTOP, computer.path("/opt/laptop"))
+        shutil.copytree(LAPTOP, computer.path("/opt/laptop"), dirs_exist_ok=True)
 
     def colleague(self) -> Shell:
         """Return a shell with the same programs and ssh key, but with an empty home, and so without a context."""
