@@ -26,6 +26,7 @@ from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.node_hosts import parse_node
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
+from raftctl.cluster.pods import Pod, pod_at
 from raftctl.command_table import COMMANDS, instead_on_etcd
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.file import ConfigFile, ContextEntry
@@ -424,7 +425,15 @@ class Session:
             error.add_hint(
                 f"with --endpoint, the credentials of context {name} are not used", f"to use them, add -c {name}", first=True
             )
+        if error.code == "unreachable" and (pod := self._pod_of_endpoints()):
+            error.add_hint("to see whether the pods run", pod.kubectl("get", "pods"), first=True)
         self.output.error(error, judged, after_change=self.changes.has_changed)
+
+    def _pod_of_endpoints(self) -> Pod | None:
+        try:
+            return next(filter(None, map(pod_at, self.settings.endpoints)), None)
+        except CtlError:  # the command needed no cluster
+            return None
 
     def close(self) -> None:
         if "client" in self.__dict__:

@@ -420,9 +420,11 @@ def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanati
                 f"{other} refuses {named} as expired{when}; {clock}",
                 "renew it, or correct the clock of that node",
             )
-        case "not_yet_valid":
+        case "not_yet_valid":  # a client sends the same alert for a name that the certificate lacks
+            names = f", for {', '.join(mine.names) or 'no name'}" if mine else ""
             when = f", valid from {utc(path.last_to_begin.not_before)} to {utc(path.first_to_end.not_after)}" if path else ""
-            detail, hint = f"{other} refuses {named}{when}; {clock}", "compare the clocks of both machines"
+            detail = f"{other} refuses {named}{names}{when}; {clock}"
+            hint = "check that the other side expects one of these names, and compare the clocks of both machines"
         case "unknown_authority":
             issuer = f" ({mine.issuer})" if mine else ""
             detail = f"{other} does not know the CA{issuer} of {named}"

@@ -21,6 +21,7 @@ from raftctl.checks.recovery_advice import has_lost_vote
 from raftctl.checks.rejoin_rules import blank_rules, rejoin_rules, voters_have_quorum
 from raftctl.checks.trigger_rules import has_leader
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.pods import with_recovery_in_pods
 from raftctl.command_table import COMMANDS, Needs
 
 NOT_YET: Final = "that command would be refused now"
@@ -31,7 +32,7 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
     """Return the advice with the `--override` that each command needs now, or with a step that says
     what blocks the command. `run` is the run that the cluster knows of.
     """
-    advice = Advice(hint)
+    advice = with_recovery_in_pods(Advice(hint)) if observed.is_in_pods else Advice(hint)
     steps: list[Step] = []
     for at, (text, command) in enumerate(advice.steps):
         is_prepared = any(earlier.command is None for earlier in steps)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
-from raftctl.advice import DIR, FILE, Advice, Command, OtherCommand, see
+from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_machine_rules import still_serving
 from raftctl.checks.doctor_settings_rules import are_services
@@ -15,15 +15,15 @@ from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
-    RESTORE_ALL,
     TO_GROW,
     is_retired,
     to_add_again,
     to_begin,
     to_move,
+    to_restore_all,
     to_restore_quorum,
 )
-from raftctl.cluster import quorum
+from raftctl.cluster import pods, quorum
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
 from raftctl.cluster.states import Role
 from raftctl.config.endpoint_url import host_and_port
@@ -110,7 +110,8 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     elif quorum.voters < 3:
         evidence = f"a cluster of {counted(quorum.voters, 'voter')} tolerates no failure"
         learners = observed.membership.learners
-        fix = Command("member promote", learners[0]) if learners else TO_GROW
+        grow = f"follow {pods.ADD}" if observed.is_in_pods else TO_GROW
+        fix = Command("member promote", learners[0]) if learners else grow
         yield Diagnosis(Severity.INFO, evidence, fix)
 
 
@@ -163,7 +164,7 @@ def _data_kept(facts: DoctorInput) -> Iterator[Diagnosis]:
         evidence = (
             f"this cluster started empty in place of cluster {facts.lost_cluster[:8]}, and has none of that cluster's data"
         )
-        fix = Advice(RESTORE_ALL, "if an empty cluster is intended", Command("context use", facts.context))
+        fix = Advice(to_restore_all(facts.now), "if an empty cluster is intended", Command("context use", facts.context))
         yield Diagnosis(Severity.WARN, evidence, fix)
 
 
@@ -180,7 +181,8 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
         known = facts.now.membership.configs and facts.now.role(status.node_id) == Role.NONE
         if known and status.is_started and not status.stopped and status.node_id not in facts.leftovers.nodes:
             evidence = "is running, but is not a member of the cluster"
-            fix = Advice("stop its process", to_add_again(status))
+            stop = f"remove its pod and its volume ({pods.REMOVE})" if facts.now.is_in_pods else "stop its process"
+            fix = Advice(stop, to_add_again(status))
             yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
 
 
@@ -276,6 +278,8 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
         fix = Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
         if are_services(facts):
             fix = Advice("to finish the upgrade", Command("cluster apply", package=DIR))
+        elif facts.now.is_in_pods:
+            fix = Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")
         yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(found)}", fix)
     elif found and facts.version and facts.version not in found:
         evidence = f"raftctl has version {facts.version}, the nodes have {found[0]}"
@@ -291,7 +295,9 @@ def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _backup(facts: DoctorInput) -> Iterator[Diagnosis]:
     if facts.backup_problem:
-        yield Diagnosis(Severity.WARN, facts.backup_problem, Command("backup save", FILE))
+        # A file in raftctl's pod would count as a backup, and be lost with that pod.
+        fix: Hint = f"follow {pods.BACK_UP}" if facts.now.is_in_pods else Command("backup save", FILE)
+        yield Diagnosis(Severity.WARN, facts.backup_problem, fix)
 
 
 RULES: Final[Mapping[str, Rule]] = {

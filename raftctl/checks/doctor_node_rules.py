@@ -29,6 +29,7 @@ from raftctl.checks.recovery_advice import (
     to_move,
     to_tell,
 )
+from raftctl.cluster import pods
 from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
 from raftctl.cluster.observation import Absence, NodeReport
 from raftctl.cluster.sites import site_among, site_of
@@ -78,6 +79,8 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _to_reach(facts: DoctorInput, node: NodeReport) -> tuple[Advice, Advice]:
     """Return the likely fix for a silent node, and the fixes of the other causes."""
+    if not facts.now.is_etcd and (pod := pods.pod_at(node.management)):
+        return _to_reach_pod(facts, node, pod)
     if facts.now.answers_only_leader(node.node_id or 0):
         firewall = f"check the firewall between this machine and {node.management}"
         return Advice(f"the node is running and the leader reaches it, so {firewall}"), _if_moved(facts, node)
@@ -88,6 +91,20 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> tuple[Advice, Advice]:
     if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
         others = Advice(others, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL))
     return Advice("start its process, or restart it if it hangs", restart), Advice(others, _if_moved(facts, node))
+
+
+def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> tuple[Advice, Advice]:
+    if facts.now.answers_only_leader(node.node_id or 0):
+        return Advice("the node is running and the leader reaches it, so check the network policies", pods.IF_NEW), Advice()
+    others = Advice("if it has exited, read why", pod.kubectl("logs", pod.name, "--previous"), pods.IF_NEW)
+    if facts.now.quorum.reached:
+        others = Advice(others, f"if its volume is lost, follow {pods.REBUILD}")
+    return pod.to_start, others
+
+
+def _to_check_link(facts: DoctorInput, sources: list[int], address: str) -> str:
+    filters = "network policies" if facts.now.is_in_pods else "firewall"
+    return f"check the link from {node_list(sources)} to {address}: listener, {filters}, certificates"
 
 
 def _if_moved(facts: DoctorInput, node: NodeReport) -> Advice:
@@ -109,7 +126,7 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
             site = site_of(status)
             check = site.fit(EngineCommand("inspect", config="node.toml"))
             remedy = status.remedy or "fix the cause, then restart its process unless it returns by itself"
-            restart = Advice(site.service("restart")).under("to restart it")
+            restart = Advice(site.to_restart).under("to restart it")
             fix = Advice(remedy, restart, "to check its files", check)
             if status.directory_gone:
                 fix = for_missing_directory(facts.now, status.node_id)
@@ -160,7 +177,7 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
         moved = observed.moved_from(node) is not None
         if leader is not None and is_cut_off:
             evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {known.raft}"
-            fix: Hint = f"check the link from node {leader.node_id} to {known.raft}: listener, firewall, certificates"
+            fix: Hint = _to_check_link(facts, [leader.node_id], known.raft)
             if why := leader.tls.failures.get(node) if leader.tls is not None else None:
                 evidence += f": {why.detail}"
                 fix = _after_failure(facts, node, why)
@@ -189,7 +206,7 @@ def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, known in sorted(facts.now.membership.nodes.items()):
         if sources := sorted(source for source, target in facts.broken_links if target == node):
             evidence = f"{node_list(sources)} cannot reach it, so the cluster may not survive the failure of its leader"
-            fix = f"check the link from {node_list(sources)} to {known.raft}: listener, firewall, certificates"
+            fix = _to_check_link(facts, sources, known.raft)
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
@@ -423,11 +440,16 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
         others = Advice("if the cluster has other members, ask one of them", Command("doctor", e=URL))
         return Advice("to save its data, stop its process and follow the steps of", inspect, others)
     rebuild = Command("rejoin-node", node)
+    advice = alarm.advice
     # Only the hint for a damaged vote offers a recovery. A person must empty that node's directory first.
-    has_vote = all(command.path != "recover plan" for command in alarm.advice.commands)
+    has_vote = all(command.path != "recover plan" for command in advice.commands)
+    if status is not None and (site := site_of(status)).pod:
+        if alarm.code == "cannot_start" and not has_vote and has_quorum_without(facts.now, node):
+            return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", rebuild)
+        advice = advice.with_commands(lambda command: site.fit(command) if isinstance(command, EngineCommand) else command)
     if alarm.code in {"state_damaged", "state_unreadable"} or (alarm.code == "cannot_start" and has_vote):
-        return alarm.advice.with_commands(lambda command: rebuild.automatic() if command == rebuild else command)
-    return alarm.advice
+        return advice.with_commands(lambda command: rebuild.automatic() if command == rebuild else command)
+    return advice
 
 
 RULES: Final[Mapping[str, Rule]] = {

@@ -13,6 +13,7 @@ from typing import Final
 from raft_engine.common.deployment import SHIPPED
 from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.cluster import pods
 from raftctl.cluster.models import Client, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import in_folder
@@ -108,6 +109,8 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
             if name.startswith(("tls.", "security.")):
                 then = Advice("then send SIGHUP to each process")
             fix = Advice("unless the difference is intended, write the same value into every node.toml", then)
+            if facts.now.is_in_pods:
+                fix = Advice(f"a pod takes its settings when it starts, so finish the rollout ({pods.SETTINGS})")
             yield Diagnosis(Severity.WARN if name in _OF_ACCESS else Severity.INFO, evidence, fix)
 
 
@@ -137,8 +140,8 @@ def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[i
     paths = {node: str(path) for node, one in _known(facts).items() if (path := one.settings.get(setting))}
     if are_services(facts):
         return Advice(in_folder(Command("cluster apply"), facts.certificate_folder))
-    if any(path.startswith("/etc/raft/secret/") for path in paths.values()):
-        return Advice(f"replace the Kubernetes secret with the files in {facts.certificate_folder} (docs/kubernetes.md)")
+    if facts.now.is_in_pods or any(path.startswith("/etc/raft/secret/") for path in paths.values()):
+        return Advice(f"write the files in {facts.certificate_folder} to the Kubernetes secret ({pods.CREDENTIALS})")
     return Advice(by_hand, *(f"node {node} reads {quoted(paths[node])}" for node in nodes if node in paths))
 
 

@@ -12,6 +12,7 @@ from typing import Final
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.cluster import pods
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import human_ms
@@ -48,7 +49,7 @@ def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Adv
     if successors := [node for node in fast if node not in drained]:
         return Advice("until then", Command("trigger transfer-leader", to=min(successors, key=voters_ms.__getitem__)))
     needed_ms = SYNCS_PER_TIMEOUT * max(voters_ms.values(), default=0.0)
-    return _longer_timeouts(needed_ms).under("if the disks stay slow") if _timeout_ms(facts) < needed_ms else Advice()
+    return _longer_timeouts(facts, needed_ms).under("if the disks stay slow") if _timeout_ms(facts) < needed_ms else Advice()
 
 
 def _slow_link(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -63,7 +64,7 @@ def _slow_link(facts: DoctorInput) -> Iterator[Diagnosis]:
             f"a round trip from the leader to node {farthest} takes {human_ms(trips_ms[farthest])}, "
             f"so the election timeout of {human_ms(timeout_ms)} is too short"
         )
-        yield Diagnosis(Severity.INFO, evidence, _longer_timeouts(needed_ms))
+        yield Diagnosis(Severity.INFO, evidence, _longer_timeouts(facts, needed_ms))
 
 
 def _current_voters(observed: Observation) -> list[int]:
@@ -85,10 +86,12 @@ def _timeout_ms(facts: DoctorInput) -> float:
     return min((value for value in values if isinstance(value, int)), default=math.inf)
 
 
-def _longer_timeouts(needed_ms: float) -> Advice:
+def _longer_timeouts(facts: DoctorInput, needed_ms: float) -> Advice:
     """Return the settings to change. The heartbeat interval stays, because nodes that have not restarted yet rely on it."""
     shortest_ms = math.ceil(needed_ms * _HEADROOM / _STEP_MS) * _STEP_MS
     values = f"election_timeout_min_ms = {shortest_ms} and election_timeout_max_ms = {2 * shortest_ms}"
+    if facts.now.is_in_pods:
+        return Advice(f"while no client uses lease reads, set {values} under settings.raft ({pods.SETTINGS})")
     return Advice(
         f"set {values} under [raft] in every node.toml", "then, while no client uses lease reads", Command("rolling-restart")
     )

@@ -63,7 +63,7 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield _ending(f"the CA {authority.subject}", authority, fix)
         elif all(map(_is_due, own)):
             deliver = to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
-            renew = Advice(renewing("ca", facts.certificate_folder), deliver)
+            renew = Advice(_renewing(facts, "ca"), deliver)
             yield _ending(f"the CA {authority.subject}", authority, renew)
         else:
             yield from _late_for_successor(facts, authority)
@@ -126,8 +126,13 @@ def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) ->
     return _renewed(facts, node)
 
 
+def _renewing(facts: DoctorInput, stem: str) -> Advice:
+    """Return the command that renews a certificate. No pod has the CA's key."""
+    return Advice("on your computer" if facts.now.is_in_pods else "", renewing(stem, facts.certificate_folder))
+
+
 def _renewed(facts: DoctorInput, node: int) -> Advice:
-    command = renewing(f"node-{node}", facts.certificate_folder)
+    command = _renewing(facts, f"node-{node}")
     by_hand = f"then copy node-{node}.crt and node-{node}.key to the node's machine (no restart is needed)"
     return Advice(command, to_deliver(facts, by_hand, "tls.cert", [node]))
 

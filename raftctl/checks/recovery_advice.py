@@ -12,8 +12,9 @@ from __future__ import annotations
 from typing import Final
 
 from raft_engine.common.deployment import SHIPPED
-from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command, EngineCommand, Hint, see
+from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command, EngineCommand, Hint, Step, see
 from raftctl.checks.diagnosis import DoctorInput
+from raftctl.cluster import pods
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.observation import Absence, NodeReport, Observation
@@ -34,13 +35,18 @@ IF_LOST: Final = Advice("if that directory is lost", Command("recover plan", REP
 TO_GROW: Final = Advice("start a new node, then", Command("member add", HOST, voter=True))
 TO_RESTORE_ETCD: Final = Command("backup restore", from_survivor=True)
 IF_ALL_CORRUPT: Final = Advice("if no majority has intact data", Command("backup restore", FILE))
-RESTORE_ALL: Final = 'restore a backup (docs/disaster.md, "Everything is gone")'
 FROM_A_DATABASE: Final = Advice(
     "start the members with their old data",
     "if a majority is destroyed, take a snapshot or a copy of a survivor's member/snap/db",
     Command("backup restore", FILE),
 )
 """Advice for when no etcd member answers. A member that starts without a quorum serves no requests."""
+
+
+def to_restore_all(observed: Observation) -> str:
+    """Return where to read about the restore of a cluster that has lost all data."""
+    where = pods.RESTORE if observed.is_in_pods else 'docs/disaster.md, "Everything is gone"'
+    return f"restore a backup ({where})"
 
 
 def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
@@ -94,7 +100,7 @@ def to_add_again(status: NodeStatus) -> Advice:
 def to_join(observed: Observation, status: NodeStatus) -> Advice:
     """Return how to add an empty node: as a further member, or in the place of an unreachable voter."""
     silent = [node for node in observed.membership.voters if observed.status(node) is None]
-    if not silent:
+    if not silent or observed.is_in_pods:  # a StatefulSet cannot give up a pod in its middle
         return Advice(to_add(status))
     replace = Command("replace-node", silent[0], with_=_member(status))
     return Advice(to_add(status), f"or, if the machine of node {silent[0]} is gone", replace)
@@ -145,7 +151,7 @@ def to_readmit(membership: Membership, node: int) -> Command:
     return Command("rejoin-node", node)
 
 
-def _or_readmit(observed: Observation, node: int, back: str, emptied: Hint) -> Advice:
+def _or_readmit(observed: Observation, node: int, back: Hint, emptied: Hint) -> Advice:
     """Return the advice `back`, followed by how the node can rejoin empty, or by why it cannot."""
     if not has_quorum_without(observed, node):
         return Advice(back, _NO_QUORUM)
@@ -154,6 +160,9 @@ def _or_readmit(observed: Observation, node: int, back: str, emptied: Hint) -> A
 
 def for_missing_directory(observed: Observation, node: int) -> Advice:
     """Return advice for a running node whose data directory was moved or removed."""
+    if pod := observed.pod(node):
+        restart = Advice("check its volume, and restart its pod", pod.to_restart)
+        return _or_readmit(observed, node, restart, f"if its volume is lost, give it an empty one ({pods.REBUILD})")
     back = f"restore the data directory of node {node} and restart its process"
     emptied = Advice("if it is lost, restart the process with an empty directory")
     if observed.cluster == "dev":  # the name of every local cluster
@@ -166,6 +175,8 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     if not has_quorum_without(observed, node):
         return Advice(f"stop node {node} and restore the data directory that it used last", _NO_QUORUM)
     emptied = f"stop node {node}, move its data directory away, and start the node with an empty directory"
+    if observed.pod(node):
+        emptied = f"give node {node} an empty volume ({pods.REBUILD})"
     readmit, status = to_readmit(observed.membership, node), observed.status(node)
     if node not in observed.membership.voters or status is None:
         return Advice(emptied, "then", readmit)
@@ -184,20 +195,33 @@ def for_new_incarnation(observed: Observation, node: int) -> Advice:
         return _or_readmit(observed, node, back, emptied)
     if has_quorum_without(observed, node):
         return Advice(to_readmit(observed.membership, node).automatic())
-    back = f"restore the data directory of node {node} as it was when the node stopped, and restart its process"
-    return Advice(back, _NO_QUORUM)
+    return Advice(_to_bring_data_back(observed, [node]), _NO_QUORUM)
+
+
+def _to_bring_data_back(observed: Observation, nodes: list[int]) -> str:
+    """Return how one of these nodes gets its old data directory again."""
+    which = " or ".join(map(str, nodes))
+    if observed.is_in_pods:
+        return f"if the old volume of node {which} still exists, bind the pod's claim to it again"
+    return f"restore the data directory of node {which} as it was when the node stopped, and restart its process"
 
 
 def for_silent_node(observed: Observation, node: int) -> Advice:
     """Return advice for a node that does not answer. The node may merely be stopped, or only its endpoint may be blocked."""
+    pod = observed.pod(node)
     if observed.answers_only_leader(node):
-        return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}")
+        return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}", pod and pods.IF_NEW)
+    if pod:
+        emptied = f"only if its volume is lost, give it an empty one ({pods.REBUILD})"
+        return _or_readmit(observed, node, Advice(pods.IF_NEW, pod.to_start), emptied)
     start = "start or restart its process with its old data directory"
     return _or_readmit(observed, node, start, "only if that directory is lost, start the node with an empty one")
 
 
 def for_needed_voter(observed: Observation, node: int, *, is_local: bool) -> Advice:
     """Return advice for a voter that is down, and without which there is no quorum."""
+    if pod := observed.pod(node):
+        return Advice(f"there is no quorum without node {node}", pod.to_start, IF_LOST)
     start = Command("dev start", node) if is_local else site_among(observed.statuses, node).service("start")
     return Advice(f"there is no quorum without node {node}", "first start it with its old data directory", start, IF_LOST)
 
@@ -261,19 +285,23 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     answering = [status for status in observed.statuses if status.node_id in ill]
     # Starting a stopped engine is the quickest way.
     parts = [_to_count_again(observed, status) for status in answering if status.stopped]
-    if silent:
+    if silent and observed.is_in_pods:
+        looks = [pod.to_describe for node in silent if (pod := observed.pod(node))]
+        parts.append(Advice(Step(f"bring back {node_list(silent)}, and delete no volume"), *looks))
+    elif silent:
         starts = [site_among(observed.statuses, node).service("start") for node in silent]
         parts.append(Advice(f"start {node_list(silent)} with {had}", Advice(*starts)))
     parts += [_to_count_again(observed, status) for status in answering if not status.stopped]
     if observed.quorum.reached:
         return Advice(*parts, *(Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in lost))
     if lost:
-        restore = f"restore the data directory of node {' or '.join(map(str, lost))} as it was when the node stopped, and restart its process"
+        restore = _to_bring_data_back(observed, lost)
         parts += [
             f"only if that gives no quorum, {restore}" if parts else restore,
             "once there is a quorum, the other nodes can rejoin with empty directories",
         ]
-    return Advice(*parts, _RECOVER if (silent or lost) and not observed.quorum.heard else "")
+    recover = pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER
+    return Advice(*parts, recover if (silent or lost) and not observed.quorum.heard else "")
 
 
 def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
@@ -305,8 +333,11 @@ def to_begin(facts: DoctorInput) -> Hint:
     if not facts.now.is_uninitialised:
         return Advice("first bring back the other nodes, which may have the cluster's data", "then", Command("doctor"))
     if facts.known_cluster:
-        lost = f"if the data of cluster {facts.known_cluster[:8]} is lost, {RESTORE_ALL}"
+        lost = f"if the data of cluster {facts.known_cluster[:8]} is lost, {to_restore_all(facts.now)}"
         return Advice(lost, "to start an empty cluster", Command("init"))
+    if facts.now.is_in_pods:  # raftctl's pod has no context that would remember a cluster
+        lost = f"if the pods have lost their volumes, {to_restore_all(facts.now)}"
+        return Advice(lost, "only if they never had data", Command("init"))
     if len(facts.now.nodes) == 1:  # an empty node does not know that it was a member
         ask = Advice("if this node is a member that lost its disk, ask another member", Command("doctor", e=URL))
         return Advice(ask, "otherwise", Command("init"))

@@ -12,6 +12,7 @@ from raft_engine.common.alarm_codes import STEP_ALARMS
 from raft_engine.common.run_record import CLOCK_SKEW_S, LOCK_KEY, TTL_S, RunSummary
 from raftctl.advice import Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
+from raftctl.cluster import pods
 from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.command_table import COMMANDS
@@ -111,7 +112,11 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
             fix = fix.under("once there is a quorum")
             return [*others, Diagnosis(severity, evidence, fix, rule=_RULE)]
         if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
-            new = "" if facts.now.is_etcd else "if its machine is gone for good, start the node empty on a new machine"
+            new = "if its machine is gone for good, start the node empty on a new machine"
+            if facts.now.is_etcd:
+                new = ""
+            elif facts.now.is_in_pods:
+                new = f"if its volume is lost, give it an empty one ({pods.REBUILD})"
             fix = Advice(fix, f"start {node_list(silent)} first, unless the run's driver can do that", new)
         elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
             unlock = Command("kv delete", LOCK_KEY.decode())

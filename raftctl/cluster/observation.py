@@ -25,6 +25,7 @@ import msgspec
 from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus, Replication, SetAside, index_of
+from raftctl.cluster.pods import Pod, pod_at
 from raftctl.cluster.states import Flow, Role, State
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import human_ms
@@ -456,6 +457,17 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def report(self, node_id: int) -> NodeReport | None:
         return next((node for node in self.nodes if node.node_id == node_id), None)
+
+    def pod(self, node: int) -> Pod | None:
+        """Return the pod of a member, if it runs in one."""
+        address = self.membership.nodes.get(node)
+        return pod_at(address.management) if address is not None and not self.is_etcd else None
+
+    @property
+    def is_in_pods(self) -> bool:
+        """Whether every node runs in a pod. An endpoint may be a Service, so the nodes' own names count first."""
+        urls = [status.advertised.management for status in self.statuses] or [node.management for node in self.nodes]
+        return bool(urls) and not self.is_etcd and all(map(pod_at, urls))
 
     def status(self, node_id: int) -> NodeStatus | None:
         report = self.report(node_id)

@@ -1,4 +1,4 @@
-"""Commands for the machine of a node, with that node's paths, user and service."""
+"""Commands for the machine or the pod of a node, with that node's paths, user and service."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from raft_engine.common.deployment import SHIPPED, Deployment
 from raft_engine.common.service_layout import SERVICE
 from raftctl.advice import Advice, Command, OtherCommand, Words
 from raftctl.cluster.models import Address, NodeStatus
+from raftctl.cluster.pods import RECOVER, Pod, pod_at
 from raftctl.config.endpoint_url import host_and_port
 
 
@@ -19,15 +20,21 @@ class Site(NamedTuple):
     deployment: Deployment = Deployment()
     address: Address = Address()
 
+    @property
+    def pod(self) -> Pod | None:
+        return None if self.deployment.is_service else pod_at(self.address.management)
+
     def fit(self, command: Command) -> Command:
         """Return a command of `raft-engine`, written with the placeholder `node.toml`, for this node."""
-        if not self.deployment.is_service:
+        if not (self.deployment.is_service or self.pod):
             return command.with_options(config=self.deployment.config) if "config" in command.options else command
         asks = command.path == "new-cluster" and "confirm" not in command.options
         return self.typed(self.deployment.fit(command.argv), asks=asks).into(command.output_file).reading(command.input_file)
 
     def typed(self, words: Sequence[str], *, asks: bool = False) -> Command:
         """Return any command for the machine. A command that `asks` a question needs a terminal."""
+        if pod := self.pod:
+            return pod.typed(words, asks=asks)
         if (place := host_and_port(self.address.management)) is None:
             return Words("", *words)
         return OtherCommand("ssh -t" if asks else "ssh", place[0], shlex.join(words))
@@ -36,10 +43,17 @@ class Site(NamedTuple):
         """Return the command that starts, stops or restarts the node, if the node is a service."""
         return self.typed(["sudo", "systemctl", verb, SERVICE]) if self.deployment.is_service else None
 
+    @property
+    def to_restart(self) -> Command | None:
+        """The command that restarts the node's process, if it is known."""
+        return pod.to_restart if (pod := self.pod) else self.service("restart")
+
     def while_stopped(self, node: str, command: Command) -> Advice:
         """Return the steps that run a command on a stopped node. `node` names it in the sentence."""
         if self.deployment.is_service:
             return Advice(f"stop {node}", self.service("stop"), "then", self.fit(command), "then", self.service("start"))
+        if self.pod:
+            return Advice(f"stop {node} inside its pod, as in {RECOVER}", "then", self.fit(command), "then start the node")
         return Advice(f"stop {node}, then run on its machine", self.fit(command), "then start the node")
 
 
@@ -48,9 +62,13 @@ def site_of(status: NodeStatus) -> Site:
 
 
 def site_among(statuses: Sequence[NodeStatus], node: int | None) -> Site:
-    """Return the site of a member. A member that does not answer is taken for a service if its peers are services."""
+    """Return the site of a member. A member that does not answer is taken to run like its peers, if they are
+    services or pods.
+    """
     for status in statuses:
         if status.node_id == node:
             return site_of(status)
     addresses = [one.membership.nodes[node] for one in statuses if node is not None and node in one.membership.nodes]
+    if addresses and pod_at(addresses[0].management):
+        return Site(statuses[0].deployment or Deployment(), addresses[0])
     return Site(SHIPPED, addresses[0]) if addresses and all(one.deployment == SHIPPED for one in statuses) else Site()

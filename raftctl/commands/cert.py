@@ -125,7 +125,8 @@ def node(
             )
     if not renew:
         session.output.note(
-            "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml."
+            "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "
+            "On Kubernetes, put them into the nodes' secret instead."
         )
     else:
         _tell_of_nodes(session, folder, len(made) - len(moved))

@@ -57,6 +57,10 @@ def _site(choice: Choice, report: Report) -> Site:
 def _to_follow(choice: Choice, report: Report, command: Command, plan: str) -> Advice:
     """Return how a survivor carries out the plan. The user of a service cannot read the operator's files."""
     site, node = _site(choice, report), f"node {report.node_id}"
+    if site.pod:
+        return Advice(
+            f"{node}, with a copy of {plan} beside kubectl", site.fit(command.with_options(plan="-").reading(plan))
+        )
     if not site.deployment.is_service:
         return Advice(f"on the machine of {node}", site.fit(command))
     if report.deployment is not None:

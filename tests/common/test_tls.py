@@ -156,7 +156,8 @@ def test_a_certificate_of_tomorrow_is_reported_with_both_clocks(authority):
 
 
 def test_a_wrong_host_is_reported_with_the_names_that_exist(authority):
-    here, _ = explanations(authority, host="node-2.demo")
+    here, there = explanations(authority, host="node-2.demo")
+    assert "for node-1.demo, localhost, 127.0.0.1" in there.detail
     assert here.reason == "wrong_name"
     assert "does not name node-2.demo, only node-1.demo, localhost, 127.0.0.1" in here.detail
 

@@ -108,3 +108,8 @@ def test_doctor_brings_tokens_to_the_place_that_the_nodes_read(raftctl, cluster,
         status["deployment"] = known
         cluster.settings[node] = {"settings": {"security.tokens": path}, "clients": [{"role": "admin", "name": f"a{node}"}]}
     assert advice in raftctl("doctor", code=10).out
+
+
+def test_a_raftctl_in_a_pod_keeps_the_advice_for_machines(raftctl, cluster, monkeypatch):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
+    test_doctor_names_the_service_of_a_node_that_is_down(raftctl, cluster)

@@ -1,0 +1,91 @@
+"""Recognises nodes that run in pods of Kubernetes, and has the advice for them.
+
+A pod is known by its name in the DNS, so that a node is recognised even if it is down or old.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from raftctl.advice import Advice, Command, Step, Words
+from raftctl.config.endpoint_url import host_and_port
+
+_FULL_NAME: Final = re.compile(r"(?P<pod>[a-z0-9-]+-\d+)\.[a-z0-9-]+\.(?P<namespace>[a-z0-9-]+)\.svc(?:\..*)?")
+_SHORT_NAME: Final = re.compile(r"(?P<pod>(?P<set>[a-z0-9-]+)-\d+)\.(?P=set)")
+"""As in the chart, the Service has the name of the StatefulSet. A machine `db-1.lan` does not match."""
+
+
+def _section(heading: str) -> str:
+    return f'"{heading}" in docs/kubernetes.md'
+
+
+REBUILD: Final = _section("Rebuild a node")
+RESTORE: Final = _section("Restore a backup")
+RECOVER: Final = _section("Recover from a lost majority")
+SETTINGS: Final = _section("Change settings, or upgrade")
+CREDENTIALS: Final = _section("Change certificates and tokens")
+ADD: Final = _section("Add nodes")
+REMOVE: Final = _section("Remove nodes")
+BACK_UP: Final = _section("Back up")
+IF_NEW: Final = "if the pod has just started, wait half a minute, until its name has the new address"
+
+
+class Pod(NamedTuple):
+    """A pod of a StatefulSet. A short name does not tell the namespace."""
+
+    name: str
+    namespace: str | None = None
+
+    def kubectl(self, *words: str) -> Command:
+        """Return a command of kubectl for the pod's namespace."""
+        return Words("", "kubectl", *(["-n", self.namespace] if self.namespace else []), *words)
+
+    def typed(self, words: Sequence[str], *, asks: bool = False) -> Command:
+        """Return a command that runs in the pod. A command that `asks` a question needs a terminal."""
+        if "-" in words:  # it reads standard input
+            return self.kubectl("exec", "-i", self.name, "--", *words)
+        return self.kubectl("exec", *(["-it"] if asks else []), self.name, "--", *words)
+
+    @property
+    def to_describe(self) -> Command:
+        return self.kubectl("describe", "pod", self.name)
+
+    @property
+    def to_restart(self) -> Command:
+        """The StatefulSet creates the pod again, with the same volume."""
+        return self.kubectl("delete", "pod", self.name)
+
+    @property
+    def to_start(self) -> Advice:
+        """How to find out why the pod does not run. Kubernetes starts it as soon as it can."""
+        return Advice(
+            f"to see why {self.name} is Pending or restarts",
+            self.to_describe,
+            "if there is no such pod, check the number of replicas",
+            self.kubectl("get", "statefulset", self.name.rpartition("-")[0]),
+        )
+
+
+def pod_at(url: str) -> Pod | None:
+    """Return the pod that a management URL names. A short name is a pod's only if raftctl runs in a pod too."""
+    if (place := host_and_port(url)) is None:
+        return None
+    if found := _FULL_NAME.fullmatch(place[0]):
+        return Pod(found["pod"], found["namespace"])
+    if "KUBERNETES_SERVICE_HOST" in os.environ and (found := _SHORT_NAME.fullmatch(place[0])):
+        return Pod(found["pod"])
+    return None
+
+
+def with_recovery_in_pods(advice: Advice) -> Advice:
+    """Return the advice with the guide in place of `recover plan`, whose report needs a pod without a running node."""
+
+    def fitted(step: Step) -> Step:
+        if step.command is None or step.command.path != "recover plan" or step.command.options:
+            return step
+        return Step(", ".join(filter(None, (step.text, f"follow {RECOVER}"))))
+
+    return Advice(*map(fitted, advice.steps))

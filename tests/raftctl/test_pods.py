@@ -1,0 +1,145 @@
+"""Nodes in pods get advice for pods, and nodes on machines never do."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+
+from raftctl.cluster import pods
+from raftctl.cluster.pods import Pod, pod_at
+from tests.raftctl.fake_cluster import REFUSED, FakeCluster
+from tests.raftctl.reports import entry, report
+
+pytestmark = pytest.mark.usefixtures("clock")
+FOR_MACHINES = re.compile(r"systemctl|ssh |firewall|replace-node|recover plan|rolling-restart|SIGHUP|its machine|disaster")
+IN_POD = "kubectl exec raft-2 -- raft-engine"
+
+
+class Pods(FakeCluster):
+    @staticmethod
+    def address(node):
+        return {"raft": f"raft-{node - 1}.raft:{9200 + node}", "management": f"http://raft-{node - 1}.raft:{9100 + node}"}
+
+    def _status(self, node):
+        return super()._status(node) | {"deployment": {"config": "/run/raft/node.toml"}}
+
+    def lose(self, *nodes):
+        for node in nodes:
+            self.down[node] = REFUSED
+            self.target(node)["state"] = "unreachable"
+
+
+CLUSTER = Pods
+
+
+@pytest.fixture
+def advice(raftctl, cluster, monkeypatch):
+    """Run a command in a pod, and return its output on one line, which must have no advice for machines."""
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
+    monkeypatch.setenv("RAFTCTL_ENDPOINT", ",".join(Pods.address(node)["management"] for node in cluster.nodes))
+
+    def run(line="doctor"):
+        result = raftctl(line, code=None)
+        text = " ".join((result.out + result.err).split())
+        assert not FOR_MACHINES.search(text), text
+        return text
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("host", "in_pod", "outside"),
+    [
+        ("raft-0.raft", Pod("raft-0"), None),
+        ("my-db-10.my-db", Pod("my-db-10"), None),
+        ("raft-1.peers.data.svc", Pod("raft-1", "data"), Pod("raft-1", "data")),
+        ("raft-1.raft.data.svc.cluster.local", Pod("raft-1", "data"), Pod("raft-1", "data")),
+        *((host, None, None) for host in ("10.0.0.1", "db-1", "db-1.lan", "db-1.db.example.com", "raft-client.data.svc")),
+    ],
+)
+def test_a_pod_is_known_by_its_name(monkeypatch, host, in_pod, outside):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
+    assert pod_at(f"https://{host}:9101") == in_pod
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST")
+    assert pod_at(f"https://{host}:9101") == outside
+
+
+def test_a_command_names_the_namespace_if_it_is_known():
+    assert str(Pod("raft-1", "data").to_describe) == "kubectl -n data describe pod raft-1"
+
+
+@pytest.mark.parametrize("line", ["doctor", "rejoin-node 3 --dry-run"])
+def test_a_missing_pod_is_described(advice, cluster, line):
+    cluster.lose(3)
+    text = advice(line)
+    assert "kubectl describe pod raft-2" in text
+    assert pods.REBUILD in text
+
+
+@pytest.mark.parametrize("line", ["doctor", "status"])
+def test_without_any_node_the_endpoints_tell_of_pods(advice, cluster, line):
+    cluster.lose(2, 3)
+    cluster.down[1] = REFUSED
+    assert "kubectl " in advice(line)
+
+
+@pytest.mark.parametrize("line", ["doctor", "trigger elect --node 1 --dry-run"])
+def test_without_a_majority_no_volume_is_given_up_before_the_recovery(advice, cluster, line):
+    cluster.lose(2, 3)
+    cluster.lead(None)
+    text = advice(line)
+    assert pods.REBUILD not in text
+    if line == "doctor":
+        assert f"if a majority is destroyed, follow {pods.RECOVER}" in text
+
+
+def test_two_lost_volumes_lead_to_the_recovery(advice, cluster):
+    cluster.lead(None)
+    for node in (2, 3):
+        cluster.nodes[node] |= {"incarnation": "f" * 32, "last_log": None}
+    text = advice()
+    assert pods.RECOVER in text
+    assert "restart its process" not in text
+
+
+def test_empty_pods_are_restored_before_anybody_thinks_of_init(advice, cluster):
+    cluster.lead(None)
+    for status in cluster.nodes.values():
+        empty = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": True, "incarnations": {}}
+        status |= {"birth": "uninitialised", "cluster_id": "", "membership": empty, "last_log": None, "term": 0}
+    text = advice()
+    assert 0 < text.find(pods.RESTORE) < text.find("raftctl init")
+
+
+def test_a_failed_engine_is_restarted_and_inspected_in_its_pod(advice, cluster):
+    cluster.nodes[3] |= {"state": "shutdown", "fatal": "the disk failed"}
+    text = advice()
+    assert "kubectl delete pod raft-2" in text
+    assert f"{IN_POD} inspect --config /run/raft/node.toml" in text
+
+
+def test_the_command_of_an_alarm_runs_in_the_pod(advice, cluster):
+    steps = [{"text": "see", "command": ["raft-engine", "inspect", "/var/lib/raft/data"]}]
+    cluster.nodes[3]["alarms"] = [{"code": "cannot_start", "detail": "damage", "hint": "see", "hint_steps": steps}]
+    assert f"{IN_POD} inspect /var/lib/raft/data" in advice()
+
+
+def test_settings_tokens_and_versions_come_from_a_rollout_and_a_secret(advice, cluster):
+    cluster.nodes[3]["version"] = "0.5.0"
+    for node in cluster.nodes:
+        cluster.settings[node] = {
+            "settings": {"raft.heartbeat_ms": node},
+            "clients": [{"role": "admin", "name": f"a{node}"}],
+        }
+    text = advice()
+    assert (text.count(pods.SETTINGS), pods.CREDENTIALS in text) == (2, True)
+
+
+def test_a_recovery_plan_is_carried_out_in_the_pod(advice, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    text = json.dumps(report(1, entry(5, 40)) | {"deployment": {"config": "/run/raft/node.toml"}})
+    (tmp_path / "n1.json").write_text(re.sub(r'"management": "[^"]*"', '"management": "http://raft-0.raft:9101"', text))
+    command = "kubectl exec -i raft-0 -- raft-engine new-cluster --config /run/raft/node.toml --plan - --confirm orders"
+    assert command in advice("recover plan n1.json --lost 2=burnt --lost 3=burnt --to plan.json")
