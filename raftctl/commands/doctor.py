@@ -321,6 +321,15 @@ def _item(one: Diagnosis) -> dict[str, object]:
     }
 
 
+def _figures_of_etcd(session: Session, facts: DoctorInput, *, has_problems: bool) -> Sequence[Part]:
+    """Return the tables about etcd. Without a problem or `-o wide`, only say which figures could not be read."""
+    view = vitals_view(facts.now, facts.etcd, wide=session.output.wide)
+    if has_problems or session.output.wide:
+        return view
+    gaps = [part for part in view if isinstance(part, str) and part]
+    return [*gaps, "For the figures on keys, disks and certificates, add -o wide."]
+
+
 def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
     observed = facts.now
     tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
@@ -344,13 +353,14 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
         lines += [f"{session.output.line('ok  ', Tone.GOOD)}  {title_of(rule)}" for rule in sound]
     if count or session.output.wide:
         lines.append("")
-    lines += vitals_view(observed, facts.etcd, wide=session.output.wide) if observed.is_etcd else []
+    problems = dict.fromkeys(title_of(one.rule) for one in report.found if one.severity is not Severity.INFO)
+    if observed.is_etcd:
+        lines += _figures_of_etcd(session, facts, has_problems=bool(problems))
     if (members := observed.membership.nodes) and all(map(facts.has_tokens_file.get, members)):
         lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
     found = counted(count, "finding") if count else "no problems"
     more = "" if fixes == [one.advice for one in report.found] else " If a fix does not help, -o wide shows others."
     lines.append(f"{len(report.rules)} rules checked: {found}.{more}")
-    problems = dict.fromkeys(title_of(one.rule) for one in report.found if one.severity is not Severity.INFO)
     if problems and observed.is_etcd:  # the tables push the findings off a small terminal
         lines.append(prose(f"Problems, with their fixes above: {', '.join(problems)}."))
     return lines

@@ -31,7 +31,8 @@ def test_the_daily_work(tmp_path: Path):
             manifest = f"--from-kubeadm {plane.manifest(1)}"
             type_all(plane, section, page["On a Kubernetes control-plane node"], "--from-kubeadm", manifest)
         with comparing(PAGE, "What doctor shows") as section:
-            section.compare("raftctl doctor", plane.raftctl("doctor").stdout)  # a slow disk changes its exit code
+            shown = plane.raftctl("doctor", "-o", "wide").stdout  # a slow disk changes its exit code
+            section.compare("raftctl doctor -o wide", shown)
         plane.fill_up()
         with comparing(PAGE, "A full database") as section:
             type_all(plane, section, page["A full database"], "120000", plane.advice("compact")[0].split()[-1])

@@ -30,7 +30,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress
 from raftctl.actions.etcd.snapshot import save
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import FILE, Advice, Command, Labelled, see
 from raftctl.checks.etcd.restore import best_copy, left_out_stopped, no_new_writes, old_cluster_stopped, quorum_lost
 from raftctl.checks.etcd.revision import highest_revision
 from raftctl.checks.findings import Finding, LockHolder, finding
@@ -43,6 +43,7 @@ from raftctl.cluster.majority import majority
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import add_context
 from raftctl.errors import CtlError, ExitCode
+from raftctl.output.render import Part
 from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
 from raftctl.runbook.etcd.driver import KEPT_SNAPSHOT, READ_THE_LOG, TYPE_THEM, MemberDriver
 from raftctl.runbook.etcd.machine import Machine, try_drivers
@@ -497,7 +498,7 @@ class EtcdRestore(Runbook):
         more = {"nodes": self._nodes, "revision": self.state.revision_now, "bumped": self.params.etcdutl.bumps}
         return {"cluster_id": self._cluster_id} | known | more | {"left_out": sorted(self.params.given_up)}
 
-    def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
+    def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         reload = "need no restart, because their watches end and they reload their keys"
         clients = reload if data["bumped"] else "RESTART ALL OF THEM: the revision went back"
         return [
@@ -508,6 +509,7 @@ class EtcdRestore(Runbook):
             f"  old data:  {data['retired']} in each data directory",
             *([f"  snapshot:  {data['backup']}", f"  note:      {KEPT_SNAPSHOT}"] if data["backup"] else []),
             *([f"  warning:   {never_start(data['left_out'])}"] if data.get("left_out") else []),
+            Labelled("  next:      ", Advice("take a new backup", Command("backup save", FILE))),
         ]
 
 
