@@ -155,7 +155,16 @@ _MAIN: Final = {
     "elect": _changing(
         "trigger.elect", "Make a node start an election.", Listed.NEVER, example="--node 2", explains=True,
         uses={"To replace a working leader": "--node 2 --force", "In a script": "--node 2 --force --yes --confirm CLUSTER"},
-        instead=Advice("name the next leader", Command("trigger transfer-leader", to=N)),
+        etcd=Works(
+            "Replace the leader, by a transfer of leadership.\n\netcd has no call that starts an election, so the cluster "
+            "must have a leader. raftctl asks whether to replace it. In scripts or with --yes, pass --force.",
+            "--node cp2",
+            options={
+                "node": "Name, number or id of the new leader; default: the follower that lags least.",
+                "force": "Replace the leader in a script, or with --yes.",
+            },
+            lacks={"pre_vote": Unsupported("etcd has no call that starts an election; use --force for a transfer", "not_supported")},
+        ),
     ),
     "heartbeat": _changing(
         "trigger.heartbeat", "Make the leader send a heartbeat to every member.", Listed.NEVER, explains=True,
@@ -434,8 +443,11 @@ _SET_UP: Final = {
     "context add": _changing(
         "context.add", example="demo -e 10.0.0.1,10.0.0.2 --cacert ca.crt --cert client-bob.crt",
         etcd=Works(
-            "Add a context for the client URLs given with --endpoint.\n\nThe context stores the node number of each member.",
+            "Add a context for the client URLs given with --endpoint.\n\nThe context keeps --engine etcd, --cacert, --cert, "
+            "--key, --user and --password-file, but never a password. What you leave out is taken from etcdctl's "
+            "variables, such as ETCDCTL_ENDPOINTS.",
             "cp --engine etcd -e https://10.0.0.1:2379 --cacert ca.crt --cert client.crt",
+            options={"driver": "Driver of all members, or of the member with this number: ssh, local or manual; repeatable."},
         ),
     ),
     "context refresh": _changing(

@@ -176,7 +176,7 @@ def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[
     else:
         foreign = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.ON_ETCD} | _ETCD_OPTIONS
     unsupported = unsupported_options(_path(ctx), on_etcd=is_etcd)
-    foreign |= {name for one in command.params if one.name in unsupported for name in one.opts}
+    foreign |= {name for one in command.params if one.name in unsupported for name in (*one.opts, *one.secondary_opts)}
     fitting = [item for item in items if item.value not in foreign]
     if incomplete in {"-", "--"} and _path(ctx):
         own = {name for one in command.params if not _is_common(one) for name in (*one.opts, *one.secondary_opts)}

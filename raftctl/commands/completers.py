@@ -33,6 +33,8 @@ def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]
     try:
         given = {name: typed_option(ctx, name) for name in ("context", "token_file", "cacert", "cert")}
         flags = Flags(**given, key=typed_option(ctx, "tls_key"), endpoint=typed_option(ctx, "endpoint") or [])
+        if engine := typed_option(ctx, "engine"):
+            flags = flags.but(engine=Engine(engine.lower()))
         session = Invocation(flags=flags.but(request_timeout=ANSWER_WITHIN, dry_run=True, quiet=True)).session
         settings = session.settings
         if settings.engine is Engine.ETCD:  # the context knows its members

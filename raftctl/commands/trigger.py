@@ -9,6 +9,7 @@ from typing import Annotated
 
 from raftctl.actions import election, purge, triggers
 from raftctl.actions.action import Action, LeftOut
+from raftctl.actions.etcd import election as etcd_election
 from raftctl.actions.perform import by_default, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
@@ -16,7 +17,7 @@ from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import best_successor, no_successor, why_unfit
 from raftctl.cluster.models import BEFORE_LOG
 from raftctl.cluster.observation import ALL_NODES, Observation
-from raftctl.command_table import instead_on_etcd
+from raftctl.command_table import instead_on_etcd, unsupported_options
 from raftctl.commands.options import AllOption, NodeOption, ToOption, argument, node_option, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.node_number import parse_number
@@ -45,19 +46,41 @@ def elect(
     If the cluster has a working leader, raftctl asks whether to replace it. In scripts or with --yes, pass
     --force to replace the leader.
     """
+    if session.settings.engine is Engine.ETCD:
+        _elect_on_etcd(session, node, force=force, campaigns=pre_vote is False)
+        return
     observed = session.observe(full_timeout_for=[node] if node else ())
     replaces = force or (not pre_vote and observed.leader is not None and is_interactive(session.settings))
     chosen = node or by_default(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
-        others = observed.up_without(chosen)
-        other = _again(session, Command("trigger elect", node=others[0], force=True)) if others else None
-        hint = Advice("to elect another voter", other) if other else ""
-        session.output.warn(f"node {chosen} is already the leader, so no election is started", hint)
+        _warn_of_leading(session, observed, chosen)
     elif chosen in observed.drained:
         session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
     is_raw = pre_vote is False
     plan = partial(election.elect, session, node=chosen, pre_vote=not (replaces or is_raw), hands_over=not is_raw)
     perform(session, [settled_plan(session, partial(session.observe, full_timeout_for=[chosen]), plan, first=observed)])
+
+
+def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns: bool) -> None:
+    if campaigns:
+        hint = unsupported_options("elect", on_etcd=True)["pre_vote"].hint
+        raise CtlError("not_supported", "--no-pre-vote does not work on etcd", hint=hint)
+    observe = partial(session.observe_with_leader, full_timeout_for=[node] if node else ())
+    observed = observe()
+    etcd_election.check_leader(session, observed)
+    replaces = force or is_interactive(session.settings)
+    chosen = node or _candidate(observed, replaces=replaces)
+    if observed.leads(chosen):
+        _warn_of_leading(session, observed, chosen)
+    plan = partial(etcd_election.elect, session, node=chosen, replaces=replaces)
+    perform(session, [settled_plan(session, observe, plan, first=observed)])
+
+
+def _warn_of_leading(session: Session, observed: Observation, leader: int) -> None:
+    hint = Advice()
+    if others := observed.up_without(leader):
+        hint = Advice("to elect another voter", _again(session, Command("trigger elect", node=others[0], force=True)))
+    session.output.warn(f"node {leader} is already the leader, so no election is started", hint)
 
 
 def heartbeat(session: Session) -> None:

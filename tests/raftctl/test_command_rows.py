@@ -17,6 +17,8 @@ from tests.raftctl.wrong_values import line_of
 
 pytestmark = pytest.mark.usefixtures("cluster", "clock")
 UNSUPPORTED = {
+    "etcd elect --pre-vote": 5,
+    "etcd trigger elect --pre-vote": 5,
     "etcd rejoin-node --blank": 2,
     "etcd member add --voter": 2,
     "etcd drain --undo": 2,

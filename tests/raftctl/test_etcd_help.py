@@ -45,10 +45,10 @@ def test_every_documented_command_is_found_without_the_page(raftctl):
 
 def test_what_does_not_work_is_not_listed_and_says_what_helps(raftctl):
     listed = raftctl("--engine etcd --help").out
-    for command in ("elect", "purge-log", "kv", "runtime-config", "dev"):
+    for command in ("purge-log", "kv", "runtime-config", "dev"):
         assert not works_on_etcd(command)
         assert not re.search(rf"^  {command} ", listed, re.MULTILINE)
-    assert "Instead: name the next leader" in raftctl("--engine etcd elect --help").out
+    assert "Instead: etcd purges its log" in raftctl("--engine etcd purge-log --help").out
     assert "Instead: etcdctl get" in raftctl("--engine etcd kv --help").out
 
 
