@@ -27,8 +27,9 @@ from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.node_hosts import parse_node
 from raftctl.cluster.observation import NO_TIME, SUPERSEDED, Observation
 from raftctl.cluster.pods import Pod, pod_at
-from raftctl.command_table import COMMANDS, instead_on_etcd
+from raftctl.command_table import COMMANDS, instead_on_etcd, reaches_cluster
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.etcdctl_advice import hint_after_failure
 from raftctl.config.file import ConfigFile, ContextEntry
 from raftctl.config.node_number import node_number
 from raftctl.config.paths import config_path
@@ -296,7 +297,12 @@ class Session:
         if row.etcd is None or row.instead:
             raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))
         settings = self.settings
-        tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=settings.always_tls, direct=True)
+        if settings.has_default_endpoint and "client" not in self.__dict__:
+            self.output.note(f"there is no context and no endpoint, so this command uses {settings.endpoints[0]}")
+        # A member may advertise an http URL. A login that began over TLS never goes there.
+        logs_in_over_tls = settings.user is not None and all(url.startswith("https:") for url in endpoints)
+        always = settings.always_tls or logs_in_over_tls
+        tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=always, direct=True)
         if self.warns_of_credentials:
             self._warn_of_credentials(tls)
         return connect(
@@ -425,6 +431,8 @@ class Session:
             error.add_hint(
                 f"with --endpoint, the credentials of context {name} are not used", f"to use them, add -c {name}", first=True
             )
+        elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and reaches_cluster(self.command):
+            error.add_hint(hint_after_failure(self.settings))
         if error.code == "unreachable" and (pod := self._pod_of_endpoints()):
             error.add_hint("to see whether the pods run", pod.kubectl("get", "pods"), first=True)
         self.output.error(error, judged, after_change=self.changes.has_changed)

@@ -42,7 +42,7 @@ def page() -> str:
 
 def _without_defaults(kind: type[msgspec.Struct]) -> str:
     """Return a table for keys of which few have a default, so that it needs no column for defaults."""
-    notes = {"": "", "required": " This key is required."}
+    notes = {'`""`': "", "": "", "required": " This key is required."}
     rows = [
         (name, meaning + notes.get(default, f" The default is {default}.")) for name, default, meaning in documented(kind)
     ]

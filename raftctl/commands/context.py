@@ -10,22 +10,26 @@ import msgspec
 from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.commands.completers import complete_contexts
 from raftctl.commands.options import ContextArgument, argument, option
+from raftctl.config import etcdctl
 from raftctl.config.editing import add_context, remove_context, use_context
 from raftctl.config.environment import variable
 from raftctl.config.etcd_user import masked, masked_in_toml
+from raftctl.config.etcdctl_advice import warn_of_variables
 from raftctl.config.file import ContextEntry, NodeEntry, no_such_context, parse, read_config, text_of
 from raftctl.config.kubeadm import MANIFEST, with_kubeadm
 from raftctl.config.manifest import read_manifest
+from raftctl.config.node_drivers import driver_of
 from raftctl.config.node_number import id_in
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import STANDARD_INPUT
-from raftctl.config.settings import OutputFormat
+from raftctl.config.settings import REQUEST_TIMEOUT_S, Engine, OutputFormat, Settings
 from raftctl.errors import CtlError, usage, without_passwords
 from raftctl.output.folding import Verbatim
 from raftctl.output.tables import Column, Table
 from raftctl.runbook.etcd.static_pod import directories_of
 from raftctl.session import Session
 from raftctl.text import printable
+from raftctl.views.context import context_view
 
 
 def list_contexts(session: Session) -> None:
@@ -49,23 +53,18 @@ def show(session: Session, name: Annotated[str | None, argument("[NAME]", autoco
         raise usage("there is no current context", Command("context use", NAME))
     if chosen not in config.contexts:
         raise no_such_context(chosen, config)
-    data: dict[str, Any] = {"name": chosen, **msgspec.to_builtins(config.contexts[chosen], str_keys=True)}
+    entry = config.contexts[chosen]
+    data: dict[str, Any] = {"name": chosen, **msgspec.to_builtins(entry, str_keys=True)}
     data["endpoints"] = [without_passwords(url) for url in data["endpoints"]]
-    if _holds_password(config.contexts[chosen]):
+    if _holds_password(entry):
         data["user"] = masked(data["user"])
-    session.output.show(
-        "context", data, [f"{key}: {_flat(value)}" for key, value in data.items() if value not in (None, {})], names=[chosen]
-    )
+    for node_id, node in data["nodes"].items():
+        node["driver"] = driver_of(entry, int(node_id))
+    session.output.show("context", data, context_view(data), names=[chosen])
 
 
 def _holds_password(entry: ContextEntry) -> bool:
     return ":" in (entry.user or "") and entry.password_file is None
-
-
-def _flat(value: object) -> str:
-    if isinstance(value, list | tuple):
-        return ", ".join(printable(str(item)) for item in value)
-    return printable(str(value))
 
 
 def use(session: Session, name: ContextArgument) -> None:
@@ -97,7 +96,11 @@ def add(
     ] = False,
     manifest: Annotated[Path | None, argument("[MANIFEST]", f"Manifest for --from-kubeadm; default: {MANIFEST}.")] = None,
 ) -> None:
-    """Add a context for the endpoints given with --endpoint."""
+    """Add a context for the endpoints given with --endpoint.
+
+    The context also keeps --cacert, --cert, --key and --token-file. For etcd, add --engine etcd, and --user with
+    --password-file if it needs a login. A context of etcd also takes these settings from the variables of etcdctl.
+    """
     path = MANIFEST if manifest is None else path_of(str(manifest), "MANIFEST", code="usage").absolute()
     if from_kubeadm:
         session.override_flags(**with_kubeadm(session.flags, path)._asdict())
@@ -105,20 +108,13 @@ def add(
         message = f"unexpected argument {printable(without_passwords(str(manifest)))}"
         raise usage(message, "write --endpoint before each URL, or --from-kubeadm before a manifest")
     flags = session.flags
-    if not flags.endpoint:
-        raise usage("a context needs endpoints", Command("context add", name, endpoint=[URL, URL]))
+    settings = session.settings.assuming(None)  # the current context lends nothing to a new one
+    _check_endpoints(settings, name)
     drivers = dict(_parse_driver(text) for text in driver or [])
-    entry = ContextEntry(
-        endpoints=_endpoints_to_store(session),
-        token_file=absolute_file(flags.token_file, "--token-file"),
-        cacert=absolute_file(flags.cacert, "--cacert"),
-        cert=absolute_file(flags.cert, "--cert"),
-        key=absolute_file(flags.key, "--key"),
-        engine=flags.engine.value if flags.engine else None,
-        user=_user_to_store(session),
-        password_file=absolute_file(flags.password_file, "--password-file"),
+    connection = _connection_of_etcd(session, settings) if settings.engine is Engine.ETCD else _typed_connection(session)
+    entry = msgspec.structs.replace(
+        connection,
         timeout=flags.timeout,
-        request_timeout=flags.request_timeout,
         manifest=str(path) if from_kubeadm else None,
         # Any other output format applies only to this command.
         output=flags.output.value if flags.output is OutputFormat.WIDE else None,
@@ -126,10 +122,13 @@ def add(
         nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items() if node_id is not None},
     )
     current = add_context(name, entry, dry_run=flags.dry_run)
+    if entry.user is not None and entry.password_file is None:
+        _explain_password(session, name, settings)
+    taken = _lines_from_variables(settings, entry)
     if flags.dry_run:
-        session.output.show("plan", {"add": name}, [f"would add the context {name}"], names=[name])
+        session.output.show("plan", {"add": name}, [f"would add the context {name}", *taken], names=[name])
         return
-    view = [f"added: {name}{' (current)' if current else ''}"]
+    view: list[str] = [f"added: {name}{' (current)' if current else ''}", *taken]
     data = {"name": name, "current": current, "endpoints": list(entry.endpoints)}
     if from_kubeadm:
         try:
@@ -140,16 +139,85 @@ def add(
     session.output.show("context", data, view, names=[name])
 
 
-def _user_to_store(session: Session) -> str | None:
-    """Return the name in `--user`. Only with `--password-file` can a colon be a part of a stored name."""
-    typed = session.flags.user
-    if typed is None or ":" not in typed:
-        return typed
-    if session.flags.password_file is not None:
-        return session.settings.user
-    hint = "set RAFTCTL_PASSWORD, or give the context a password-file"
-    session.output.warn("the password in --user is not stored", hint)
-    return typed.partition(":")[0]
+def _check_endpoints(settings: Settings, name: str) -> None:
+    """Check that the endpoints were chosen: by --endpoint or, for etcd, by the environment."""
+    if settings.flags.endpoint:
+        return
+    names = etcdctl.names_set()
+    if settings.engine is Engine.ETCD and (names or not settings.has_default_endpoint):
+        return
+    hint = Advice(Command("context add", name, endpoint=[URL, URL], engine=settings.flags.engine))
+    if names:
+        hint = Advice(hint, f"or, to store {', '.join(names)}", Command("context add", name, engine="etcd"))
+    raise usage("a context needs endpoints", hint)
+
+
+def _typed_connection(session: Session) -> ContextEntry:
+    """Return a context with the endpoints and credentials of the command line."""
+    flags = session.flags
+    return ContextEntry(
+        endpoints=_endpoints_to_store(session),
+        token_file=absolute_file(flags.token_file, "--token-file"),
+        cacert=absolute_file(flags.cacert, "--cacert"),
+        cert=absolute_file(flags.cert, "--cert"),
+        key=absolute_file(flags.key, "--key"),
+        engine=flags.engine.value if flags.engine else None,
+        user=_user_to_store(session.settings, flags.user),
+        password_file=absolute_file(flags.password_file, "--password-file"),
+        request_timeout=flags.request_timeout,
+    )
+
+
+def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
+    """Return a context that connects to etcd as a command without any context does in this shell."""
+
+    def file(name: str) -> str | None:
+        return absolute_file(settings.path(name), settings.where(name) or "")
+
+    warn_of_variables(settings)
+    # Certificates in a context turn TLS on, whereas those in variables do not affect http endpoints.
+    uses_tls = any(url.startswith("https:") for url in settings.endpoints)
+    user = _user_to_store(settings, session.flags.user or variable("USER") or settings.user_of_etcdctl)
+    request_timeout = session.flags.request_timeout
+    if settings.where("request_timeout") is None and settings.request_timeout_s > REQUEST_TIMEOUT_S:
+        request_timeout = f"{settings.request_timeout_s:.0f}s"
+    return ContextEntry(
+        endpoints=settings.endpoints,
+        engine=Engine.ETCD.value,
+        token_file=absolute_file(session.flags.token_file, "--token-file"),
+        cacert=file("cacert") if uses_tls else None,
+        cert=file("cert") if uses_tls else None,
+        key=file("key") if uses_tls else None,
+        user=user,
+        password_file=file("password_file"),
+        request_timeout=request_timeout,
+    )
+
+
+def _user_to_store(settings: Settings, written: str | None) -> str | None:
+    """Return the name of a user. Only `--user` with `--password-file` can store a name with a colon."""
+    if written is None or ":" not in written:
+        return written
+    if settings.flags.user is not None and settings.flags.password_file is not None:
+        return settings.user
+    return written.partition(":")[0]
+
+
+def _lines_from_variables(settings: Settings, entry: ContextEntry) -> list[Verbatim]:
+    """Return a line for each stored setting that was not typed."""
+    stored = {name: getattr(entry, name) for name in ("cacert", "cert", "key", "user", "password_file", "request_timeout")}
+    taken = {name: value for name, value in stored.items() if value and getattr(settings.flags, name) is None}
+    if not settings.flags.endpoint:
+        taken = {"endpoints": ", ".join(entry.endpoints), **taken}
+    return [Verbatim(printable(f"  {name.replace('_', '-')}: {value}")) for name, value in taken.items()]
+
+
+def _explain_password(session: Session, name: str, settings: Settings) -> None:
+    """Say how the user of a new context gets a password."""
+    steps = [f'set RAFTCTL_PASSWORD, or write password-file = "FILE" under [contexts.{name}] in {config_path()}']
+    if settings.password_of_etcdctl is not None and any(map(etcdctl.connects_to, settings.endpoints)):
+        steps = ["in this shell, the context uses etcdctl's password", f"elsewhere, {steps[0]}"]
+    session.output.warn("a context stores no password", *steps)
 
 
 def _endpoints_to_store(session: Session) -> tuple[str, ...]:
@@ -204,4 +272,7 @@ def view(session: Session) -> None:
         text = masked_in_toml(text)
     config = parse(text, config_path())
     data = msgspec.to_builtins(config, str_keys=True)
+    for name, entry in config.contexts.items():
+        for node_id, node in entry.nodes.items():
+            data["contexts"][name]["nodes"][str(node_id)]["driver"] = node.driver or driver_of(entry, node_id)
     session.output.show("config", data, [Verbatim(text.rstrip("\n"))] if text else [], names=sorted(config.contexts))

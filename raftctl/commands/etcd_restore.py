@@ -18,7 +18,6 @@ from raftctl.actions.etcd.snapshot import has_hash, is_snapshot, verify
 from raftctl.actions.etcd.snapshot_members import members_in
 from raftctl.advice import FILE, NAME, URL, Advice, Command, see
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
-from raftctl.client.etcd.channel import PORT
 from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.etcd.numbering import Numbering
@@ -26,6 +25,7 @@ from raftctl.client.parallel import ask_each
 from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.endpoint_url import endpoint_url, host_and_port
+from raftctl.config.etcdctl import PORT
 from raftctl.config.known_clusters import recall
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, ExitCode, usage

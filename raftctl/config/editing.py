@@ -106,10 +106,13 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
 
 
 def _without_unset(table: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a table without its empty tables and its values None, which TOML lacks."""
-    return {
-        key: _without_unset(one) if isinstance(one, dict) else one for key, one in table.items() if one not in (None, {})
-    }
+    """Return a table without its empty tables, its values None, which TOML lacks, and a driver that was not chosen."""
+    kept = {}
+    for key, value in table.items():
+        if value in (None, {}) or (key, value) == ("driver", ""):
+            continue
+        kept[key] = _without_unset(value) if isinstance(value, dict) else value
+    return kept
 
 
 def remove_context(name: str, *, dry_run: bool = False) -> None:

@@ -42,6 +42,8 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
         hint = "write http://HOST:PORT, and add the path if the service serves the API under one"
         if text.isdecimal():
             hint = f"a port needs its host: http://127.0.0.1:{text}"
+        elif text.lower().startswith(("unix:", "unixs:")):
+            hint = "Unix sockets are not supported; write http://HOST:PORT or https://HOST:PORT"
         code = "usage" if where.startswith("--") else "config"
         raise CtlError(code, f"{where}: {text!r} is not the URL of an endpoint", hint=hint)
     return _ROUTE.sub("", whole).rstrip("/")

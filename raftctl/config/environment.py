@@ -50,11 +50,14 @@ def etcdctl_variable(name: str) -> str | None:
 
 
 def without_secrets() -> dict[str, str]:
-    """Return the environment for another program, without raftctl's token and password."""
-    hidden = {f"RAFTCTL_{name}" for name in SECRETS}
-    if ":" in (variable("USER") or ""):
-        hidden.add("RAFTCTL_USER")
-    return {name: value for name, value in os.environ.items() if name not in hidden}
+    """Return the environment for another program, without the tokens and passwords of raftctl and etcdctl."""
+    return {name: value for name, value in os.environ.items() if not _is_secret(name, value)}
+
+
+def _is_secret(name: str, value: str) -> bool:
+    if name in {"RAFTCTL_USER", "ETCDCTL_USER", "ETCDCTL_USERNAME"}:
+        return ":" in value
+    return name in {"ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN", *(f"RAFTCTL_{secret}" for secret in SECRETS)}
 
 
 def unquoted(text: str) -> str:

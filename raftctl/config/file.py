@@ -29,8 +29,10 @@ T = TypeVar("T")
 class NodeEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fields=True):
     """How runbooks stop, wipe and start one node."""
 
-    driver: str = "http"
-    """`http`, `ssh`, `local`, `command` or `manual`; on etcd also `kubeadm`."""
+    driver: str = ""
+    """`http` (default), `ssh`, `local`, `command` or `manual`. On etcd, it may also be `kubeadm`, and defaults to the
+    context's driver.
+    """
     stop: str | None = None
     """Command that stops the node. All node commands need `driver = "command"`."""
     wipe: str | None = None
@@ -86,7 +88,7 @@ class ContextEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_f
     """Path of etcd's static pod manifest, for the driver `kubeadm`; it names the data directory."""
     driver: str | None = None
     """Driver of each node that `nodes` does not list: `http` (default), `ssh`, `local` or `manual`. On etcd, it
-    also overrides the default driver that raftctl wrote into `nodes`.
+    applies to each member that has no driver of its own.
     """
     nodes: dict[int, NodeEntry] = {}
     """How runbooks treat each node, by id; see the next table."""
@@ -159,7 +161,7 @@ def _node(node_id: str, written: object, where: str) -> tuple[int, NodeEntry]:
     if not node_id.isdecimal():
         raise CtlError("config", f"{where}: a node is named by its id, a positive integer")
     node = _converted(written, NodeEntry, f"{where}.")
-    if node.driver not in {*DRIVERS, "kubeadm"}:
+    if isinstance(written, dict) and "driver" in written and node.driver not in {*DRIVERS, "kubeadm"}:
         hint = f"use one of {', '.join(DRIVERS)}; on etcd also kubeadm"
         raise CtlError("config", f"{where}.driver is {node.driver!r}", hint=hint)
     return int(node_id), node

@@ -19,10 +19,13 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 import msgspec
 
 from raftctl.advice import FILE, HOST, NAME, URL, Advice, Command
+from raftctl.config import etcdctl
 from raftctl.config.durations import parse_duration
 from raftctl.config.endpoint_url import endpoint_url, is_bare_host, with_port
 from raftctl.config.environment import etcdctl_variable, is_on, unquoted, variable
 from raftctl.config.file import ConfigFile, ContextEntry, NodeEntry, no_such_context, read_config
+from raftctl.config.known_clusters import last_reached
+from raftctl.config.node_drivers import driver_of, is_of_etcd
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.reading import read_text
 from raftctl.errors import CtlError, usage
@@ -33,6 +36,7 @@ REQUEST_TIMEOUT_S: Final = 5.0
 _TLS_FILES: Final = ("cacert", "cert", "key")
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout for a status poll of several nodes: several round trips to another continent."""
+_DEFAULT_OF_ETCDCTL: Final = "etcdctl's default"
 
 
 class OutputFormat(enum.StrEnum):
@@ -125,8 +129,8 @@ class Settings:
         self.flags = flags
         self._config = config
 
-    def assuming(self, context: ContextEntry) -> Settings:
-        """Return these settings with a context that has no name, and is in no file."""
+    def assuming(self, context: ContextEntry | None) -> Settings:
+        """Return these settings with a context that has no name and is in no file, or without any context."""
         settings = Settings(self.flags, self._config)
         settings.context_name = None
         settings.context = context
@@ -167,7 +171,12 @@ class Settings:
             return named
         if self.flags.endpoint or variable("ENDPOINT"):
             return None
-        return read_config().current_context or None if os.path.exists(config_path()) else None  # noqa: PTH110 (raises no error)
+        if not os.path.exists(config_path()):  # noqa: PTH110 (raises no error)
+            return None
+        config = read_config()
+        if self.flags.engine is Engine.ETCD and etcdctl.names_set() and _is_current_of_raft_engine(config):
+            return None
+        return config.current_context or None
 
     @functools.cached_property
     def context(self) -> ContextEntry | None:
@@ -193,16 +202,27 @@ class Settings:
     def endpoints(self) -> tuple[str, ...]:
         chosen, where = self._chosen_endpoints()
         if not chosen:
-            hint = Advice(
-                *("to add your cluster", Command("context add", NAME, endpoint=URL)),
-                *("if you have an access file from its admin", Command("context import", FILE)),
-                *("to set up a new cluster", Command("cluster new", NAME, HOST)),
-                *("to start a local cluster", Command("dev up")),
-            )
-            raise CtlError("config", "no cluster was chosen: there is no current context and no endpoint", hint=hint)
-        scheme = "https" if self.always_tls or any(self._written(name) for name in _TLS_FILES) else "http"
+            raise _no_cluster(self.engine)
+        scheme = "https" if self._defaults_to_tls else "http"
         urls = [endpoint_url(self._with_port(url), where, scheme) for url in chosen]
         return tuple(f"https:{url.partition(':')[2]}" if self.always_tls else url for url in urls)
+
+    @property
+    def _defaults_to_tls(self) -> bool:
+        """Whether an endpoint without a scheme is asked over TLS."""
+        if self.always_tls or any(self._written(name) for name in _TLS_FILES):
+            return True
+        return self.follows_etcdctl and etcdctl.asks_for_tls()
+
+    @property
+    def follows_etcdctl(self) -> bool:
+        """Whether etcdctl's variables apply. They do only for etcd without a context."""
+        return self.context is None and self.engine is Engine.ETCD
+
+    @property
+    def has_default_endpoint(self) -> bool:
+        """Whether nothing names an endpoint, so that etcdctl's default is used."""
+        return self._chosen_endpoints()[1] == _DEFAULT_OF_ETCDCTL
 
     def _with_port(self, text: str) -> str:
         with contextlib.suppress(CtlError):  # `endpoint_url` says what is wrong
@@ -232,8 +252,8 @@ class Settings:
         """
         if any(url.lower().startswith("https:") for url in self._chosen_endpoints()[0]):
             return True
-        places = (self.flags, self.context)
-        return any(getattr(place, name) is not None for place in places if place is not None for name in _TLS_FILES)
+        places = [place for place in (self.flags, self.context) if place is not None]
+        return any(getattr(place, name) is not None for place in places for name in _TLS_FILES)
 
     @property
     def may_mean_plaintext(self) -> bool:
@@ -266,10 +286,20 @@ class Settings:
         from_env = None if self.flags.context else variable("ENDPOINT")
         if from_env and (named := _parts(from_env)):
             return named, "RAFTCTL_ENDPOINT"
-        if self.context is None:
-            written = self._of_etcdctl("endpoints")
-            return (_parts(written.text), written.where) if written is not None else ((), "")
-        return _parts(" ".join(self.context.endpoints)), self._key("endpoints")
+        if self.context is not None:
+            return _parts(" ".join(self.context.endpoints)), self._key("endpoints")
+        if not self.follows_etcdctl:
+            return (), ""
+        if of_etcdctl := etcdctl.endpoints():
+            return of_etcdctl, "ETCDCTL_ENDPOINTS"
+        if etcdctl.uses_discovery():
+            return (), ""
+        return [etcdctl.DEFAULT_ENDPOINT], _DEFAULT_OF_ETCDCTL
+
+    def where(self, name: str) -> str | None:
+        """Return the option, variable or key that holds a setting, or None if the setting is not set."""
+        written = self._written(name)
+        return None if written is None else written.where
 
     def _written(self, name: str) -> Written | None:
         """Return a setting from its option, else its variable, else the context."""
@@ -285,9 +315,9 @@ class Settings:
         return None if entry is None else Written(entry, self._key(name))
 
     def _of_etcdctl(self, name: str) -> Written | None:
-        """Return a setting from etcdctl's environment variable. These variables apply only to etcd without a context."""
+        """Return a setting from etcdctl's environment variable, if that applies."""
         text = etcdctl_variable(name.upper())
-        if text is None or self.context is not None or self.engine is not Engine.ETCD:
+        if text is None or not self.follows_etcdctl:
             return None
         return Written(text, f"ETCDCTL_{name.upper()}")
 
@@ -322,14 +352,19 @@ class Settings:
 
     @functools.cached_property
     def request_timeout_s(self) -> float:
-        return self._duration("request_timeout", REQUEST_TIMEOUT_S)
+        return self._duration("request_timeout", max(REQUEST_TIMEOUT_S, self._timeout_of_etcdctl_s))
 
     @functools.cached_property
     def poll_timeout_s(self) -> float:
         """The timeout for a status poll of several nodes. It is shorter than a request's, unless a request
         timeout was set.
         """
-        return self._duration("request_timeout", POLL_TIMEOUT_S)
+        return self._duration("request_timeout", max(POLL_TIMEOUT_S, self._timeout_of_etcdctl_s))
+
+    @property
+    def _timeout_of_etcdctl_s(self) -> float:
+        """etcdctl's timeouts only lengthen a request, because a short one may be meant for the connection alone."""
+        return etcdctl.longest_timeout_s() if self.follows_etcdctl else 0.0
 
     def timeout_s(self, default_s: float) -> float:
         """The value of `--timeout`, or `default_s`."""
@@ -349,7 +384,7 @@ class Settings:
 
     @property
     def token_file(self) -> Path | None:
-        return self._path("token_file")
+        return self.path("token_file")
 
     @functools.cached_property
     def token(self) -> str | None:
@@ -371,11 +406,41 @@ class Settings:
 
     @property
     def user(self) -> str | None:
-        """The name of the etcd user."""
+        """The name of the etcd user. etcdctl's user counts only if there is a password."""
         written = self._written("user")
-        if written is None:
+        if written is not None:
+            return written.text if self.password_in_user is None else written.text.partition(":")[0]
+        name = self.user_of_etcdctl
+        if name is None or (etcdctl.login().password is None and self._separate_password is None):
             return None
-        return written.text if self.password_in_user is None else written.text.partition(":")[0]
+        return name
+
+    @property
+    def user_of_etcdctl(self) -> str | None:
+        """The name in ETCDCTL_USER, if that variable applies to the endpoints."""
+        return etcdctl.login().user if self.follows_etcdctl and self.may_use_login_of_etcdctl else None
+
+    @property
+    def may_use_login_of_etcdctl(self) -> bool:
+        """Whether the endpoints are those for which etcdctl's user and password are meant.
+
+        A context is one cluster, so one common endpoint is enough. If the variables name no cluster, they are meant
+        for the typed endpoints, as in etcdctl.
+        """
+        if self.endpoints_are_of_context:
+            return any(map(etcdctl.connects_to, self.endpoints))
+        if self.follows_etcdctl and not etcdctl.endpoints() and not etcdctl.uses_discovery():
+            return True
+        if self._chosen_endpoints()[1] == "ETCDCTL_ENDPOINTS":
+            return not etcdctl.uses_discovery()
+        return all(map(etcdctl.connects_to, self.endpoints))
+
+    @property
+    def password_of_etcdctl(self) -> str | None:
+        """etcdctl's password, if it is meant for this user and these endpoints. It also completes a context."""
+        login = etcdctl.login()
+        is_for_user = login.user is None or login.user == self.user
+        return login.password if is_for_user and self.may_use_login_of_etcdctl else None
 
     @property
     def password_in_user(self) -> str | None:
@@ -398,7 +463,7 @@ class Settings:
         from_env = variable("PASSWORD")
         if from_env is not None and self.flags.password_file is None:
             return from_env
-        path = self._path("password_file")
+        path = self.path("password_file")
         return None if path is None else _secret_in(path, "password").rstrip("\r\n")
 
     @property
@@ -410,37 +475,42 @@ class Settings:
         """
         if self.password_in_user is not None:
             return self.password_in_user
-        if self._separate_password is None:
-            hint = "pass --password-file FILE, or set RAFTCTL_PASSWORD"
-            raise CtlError("config", f"the user {self.user} needs a password", hint=hint)
-        return self._separate_password
+        if self._separate_password is not None:
+            return self._separate_password
+        if self.password_of_etcdctl is not None:
+            return self.password_of_etcdctl
+        hint = Advice("pass --password-file FILE, or set RAFTCTL_PASSWORD")
+        if etcdctl.login().password is not None:
+            hint = Advice(hint, "etcdctl's password is sent only for ETCDCTL_USER, and only to ETCDCTL_ENDPOINTS")
+        raise CtlError("config", f"the user {self.user} needs a password", hint=hint)
 
     @property
     def secret_files(self) -> list[Path]:
         """The files with secrets that requests are sent with."""
         is_token_of_file = self.flags.token_file is not None or variable("TOKEN") is None
         files = [self.token_file if is_token_of_file else None, self.key if self.always_tls else None]
-        files.append(self._path("password_file"))
+        files.append(self.path("password_file"))
         return [path for path in files if path is not None and str(path) != "-"]
 
     @property
     def cacert(self) -> Path | None:
-        return self._path("cacert")
+        return self.path("cacert")
 
     @property
     def cert(self) -> Path | None:
-        return self._path("cert")
+        return self.path("cert")
 
     @property
     def key(self) -> Path | None:
         """The key file that was named, otherwise the key file that `raftctl cert` writes next to the certificate."""
-        named, cert = self._path("key"), self.cert
+        named, cert = self.path("key"), self.cert
         if named is not None or cert is None:
             return named
         beside = f"{os.path.splitext(cert)[0]}.key"  # noqa: PTH122 (raises no error, whatever was written)
         return type(cert)(beside) if os.path.exists(beside) else None  # noqa: PTH110
 
-    def _path(self, name: str) -> Path | None:
+    def path(self, name: str) -> Path | None:
+        """Return the file that a setting names, or None if the setting is not set."""
         written = self._written(name)
         if written is None:
             return None
@@ -466,15 +536,39 @@ class Settings:
         return not self.flags.no_input and not is_on("NO_INPUT")
 
     def node(self, node_id: int) -> NodeEntry:
-        """How runbooks stop, wipe and start this node.
-
-        raftctl itself writes a table with a default driver for each member of etcd. The context's driver replaces
-        that default.
-        """
+        """Return how runbooks stop, wipe and start this node, with the driver that is in effect."""
         context = self.context or ContextEntry(())
-        entry = context.nodes.get(node_id, NodeEntry(driver=context.driver or "http"))
-        has_default = entry.member is not None and entry.driver in {"http", "kubeadm" if context.manifest else "manual"}
-        return msgspec.structs.replace(entry, driver=context.driver) if context.driver and has_default else entry
+        return msgspec.structs.replace(context.nodes.get(node_id, NodeEntry()), driver=driver_of(context, node_id))
+
+
+def _is_current_of_raft_engine(config: ConfigFile) -> bool:
+    """Return whether the current context is known to be one of raft_engine. Few contexts name that engine."""
+    name = config.current_context or ""
+    entry = config.contexts.get(name)
+    if entry is None or is_of_etcd(entry):
+        return False
+    if entry.engine or entry.sandbox or entry.token_file:
+        return True
+    known = last_reached(name)
+    return known is not None and not known.peers
+
+
+def _no_cluster(engine: Engine) -> CtlError:
+    """Return the error for a command that has no endpoint."""
+    if engine is Engine.ETCD:  # etcdctl's default applies in every other case
+        message = "ETCDCTL_DISCOVERY_SRV is not supported: raftctl does not look endpoints up in DNS"
+        hint = "unset it, and put a client URL from `etcdctl member list` into ETCDCTL_ENDPOINTS"
+        return CtlError("config", message, hint=hint)
+    steps = Advice(
+        *("to add your cluster", Command("context add", NAME, endpoint=URL)),
+        *("if you have an access file from its admin", Command("context import", FILE)),
+        *("to set up a new cluster", Command("cluster new", NAME, HOST)),
+        *("to start a local cluster", Command("dev up")),
+    )
+    if names := etcdctl.names_set():
+        to_use = Advice(f"to use {', '.join(names)}, add --engine etcd")
+        steps = Advice(to_use, "to keep these settings", Command("context add", NAME, engine="etcd"), steps)
+    return CtlError("config", "no cluster was chosen: there is no current context and no endpoint", hint=steps)
 
 
 def _one_of(kind: type[Choice], written: Written) -> Choice:

@@ -165,7 +165,7 @@ class EtcdCluster:
         config = self.folder / "config.toml"
         commands = {**commands, "start": f"{commands['start']} {{initial_cluster}}"}
         lines = "".join(f'{verb} = "{command}"\n' for verb, command in commands.items())
-        text = config.read_text("utf-8").replace('driver = "manual"\n', f'driver = "command"\n{lines}')
+        text = config.read_text("utf-8").replace("\nmember = ", f'\ndriver = "command"\n{lines}member = ')
         config.write_text(text, "utf-8")
 
     def damage(self, number: int, old: bytes, new: bytes, *, blamed: int | None) -> None:

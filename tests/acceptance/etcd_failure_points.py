@@ -155,11 +155,11 @@ class Lab(ControlPlane):
         self.done("health", "--wait")
         if self.case.driver == "command":
             config = self.folder / "config.toml"
-            text = config.read_text("utf-8").replace('driver = "kubeadm"', 'driver = "command"')
+            text = config.read_text("utf-8")
             for number in (1, 2, 3):
                 verbs = ("check", "stop", "wipe", "start {initial_cluster}", "load {retired}", "restore {retired}")
                 lines = "".join(f'{verb.split()[0]} = "{self.script(number)} {verb}"\n' for verb in verbs)
-                text = text.replace(f'member = "cp{number}"\n', f'member = "cp{number}"\n{lines}')
+                text = text.replace(f'member = "cp{number}"\n', f'member = "cp{number}"\ndriver = "command"\n{lines}')
             config.write_text(text, "utf-8")
         self.pids = {number: self.pid(number) for number in self.before}
         if self.case.run == "survivor":

@@ -73,6 +73,12 @@ def test_leadership_is_transferred_and_seen(cluster: EtcdCluster):
     assert "leadership transferred" in cluster.done("transfer-leader", "--yes")
 
 
+def test_a_forced_election_is_a_transfer(cluster: EtcdCluster):
+    before = leader_of(cluster)
+    assert cluster.data("trigger", "elect", "--yes")["changed"] is False
+    assert cluster.data("trigger", "elect", "--force", "--yes")["node"] == leader_of(cluster) != before
+
+
 def test_hashes_of_all_members_are_compared(cluster: EtcdCluster):
     compared = cluster.data("verify", "digest")
     assert compared["equal"] is compared["complete"] is True
@@ -95,6 +101,9 @@ def test_doctor_and_the_other_reads_work(cluster: EtcdCluster):
     assert [len(one["active_peers"]) for one in report["etcd"]["metrics"].values()] == [2] * 3
     ranges = [cluster.raftctl("doctor", "-v", *more).stderr.count("KV/Range") for more in ((), ("--all-contexts",))]
     assert ranges[1] < ranges[0]  # the keys are not counted for a line that does not show them
+    plain = cluster.raftctl("doctor")
+    assert ("SYNC P99" in plain.stdout) == (plain.returncode != 0)
+    assert "SYNC P99" in cluster.raftctl("doctor", "-o", "wide").stdout
     assert "2.0 GiB" in cluster.done("status")
     assert "nothing to do" in cluster.done("defragment", "--threshold", "1GiB", "--yes")
     assert "a quorum confirmed" in cluster.done("heartbeat")
@@ -105,7 +114,7 @@ def test_doctor_and_the_other_reads_work(cluster: EtcdCluster):
 @pytest.mark.parametrize(
     ("words", "instead"),
     [
-        (["elect", "--yes"], "transfer-leader"),
+        (["elect", "--no-pre-vote", "--yes"], "--force"),
         (["purge-log", "--upto", "5", "--yes"], "--snapshot-count"),
         (["kv", "get", "a"], "etcdctl get"),
         (["member", "demote", "1", "--yes"], "member add"),
@@ -264,6 +273,11 @@ def test_users(tmp_path: Path):
             assert cluster.etcdctl(*words).returncode == 0
         assert "equal" in cluster.done("verify", "digest")
         assert "equal" in cluster.done("verify", "digest", "--user", "root:secret-1")
+        shell = {"RAFTCTL_CONFIG": str(tmp_path / "other.toml"), "ETCDCTL_ENDPOINTS": cluster.clients[1]}
+        shell["ETCDCTL_USER"] = "root:secret-1"
+        assert "equal" in cluster.done("--engine", "etcd", "verify", "digest", **shell)
+        cluster.done("context", "add", "other", "--engine", "etcd", **shell)
+        assert "equal" in cluster.done("verify", "digest", **shell)
         wrong = cluster.raftctl("verify", "digest", RAFTCTL_PASSWORD="secret-1x")
         assert (wrong.returncode, "--password-file" in wrong.stderr) == (12, True)
         assert "secret-1" not in wrong.stdout + wrong.stderr
@@ -309,6 +323,8 @@ def test_client_certificates(tmp_path: Path):
         words = ["--engine", "etcd", "-e", cluster.clients[1], "--cacert", str(authority.file)]
         certificates = json.loads(cluster.raftctl("-o", "json", "doctor").stdout)["data"]["etcd"]["certificates"]
         assert [one["use"] for one in certificates if one["not_after"]] == ["authority", "client", "server"]
+        shell = {"ETCDCTL_CERT": str(client_cert), "ETCDCTL_KEY": str(client_key), "SSL_CERT_FILE": str(authority.file)}
+        cluster.done("--engine", "etcd", "-e", cluster.clients[1].partition("://")[2], "status", **shell)
         bare = cluster.raftctl(*words, "status")
         assert (bare.returncode, "asks for a client certificate" in bare.stderr) == (12, True)
         wrong = cluster.raftctl(*words, "--cert", str(cert), "--key", str(key), "status")

@@ -63,7 +63,7 @@ def test_options_of_the_context_are_taken_up_and_wrong_ones_undone(cluster: Etcd
     )
 
     def restart(driver: str, start: str) -> int:
-        text = before.replace('driver = "manual"\nmember = "m1"', f'driver = "{driver}"\nstart = "{start}"\nmember = "m1"')
+        text = before.replace('member = "m1"', f'driver = "{driver}"\nstart = "{start}"\nmember = "m1"')
         assert text != before
         config.write_text(text, "utf-8")
         cluster.wait_until_settled(3)  # a rollback waits only until the member listens

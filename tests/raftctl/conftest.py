@@ -153,5 +153,7 @@ def raftctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     monkeypatch.setenv("RAFTCTL_DEV_DIR", str(tmp_path / "dev"))
     for name in ("RAFTCTL_CONTEXT", "RAFTCTL_ENDPOINT", "RAFTCTL_TOKEN", "RAFTCTL_OUTPUT", "RAFTCTL_TIMEOUT"):
         monkeypatch.delenv(name, raising=False)
+    for name in [name for name in os.environ if name.startswith("ETCDCTL_")]:
+        monkeypatch.delenv(name)
     monkeypatch.setenv("no_proxy", "*")
     return Program(capsys, config)

@@ -8,9 +8,11 @@ from __future__ import annotations
 import functools
 import os
 import re
+import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftctl.advice import Advice, Command, Hint, see
@@ -21,12 +23,12 @@ from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.etcdctl import PORT
 from raftctl.config.settings import REQUEST_TIMEOUT_S
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.text import printable, typed_bytes
 
-PORT: Final = 2379
 _TEXT_MAX: Final = 300
 _PLACE: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed to connect to remote host: )?")
 """Matches the status and address prefixes that grpcio repeats in its error messages."""
@@ -279,7 +281,7 @@ class Channels:
     def _credentials(self) -> Any:
         tls = self._tls
         parts = []
-        for path in (tls.cacert, tls.key, tls.cert):
+        for path in (tls.cacert or _authorities_of_system(), tls.key, tls.cert):
             with os_errors_as("config", f"{path} cannot be read"):
                 parts.append(None if path is None else path.read_bytes())
         if (parts[1] is None) != (parts[2] is None):
@@ -343,6 +345,12 @@ class Channels:
             hint = "use an unexpired client certificate from a CA in etcd's --trusted-ca-file"
             return CtlError(error.code, f"{url} refuses the certificate {self._tls.cert}", hint=hint)
         return None
+
+
+def _authorities_of_system() -> Path | None:
+    """Return the file with the CAs that this machine trusts, as etcdctl does. grpcio would use a list of its own."""
+    file = ssl.get_default_verify_paths().cafile
+    return Path(file) if file else None
 
 
 def _metadata(token: str) -> tuple[tuple[str, str], ...]:

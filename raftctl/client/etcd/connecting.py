@@ -6,16 +6,17 @@ import contextlib
 import functools
 from collections.abc import Mapping, Sequence
 
-import msgspec
-
-from raftctl.client.etcd.channel import PORT, Channels, Login
+from raftctl.client.etcd.channel import Channels, Login
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.client.etcd.identity import Identity
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.http_types import Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
-from raftctl.config.file import ContextEntry, NodeEntry
+from raftctl.config.etcdctl import with_client_port
+from raftctl.config.etcdctl_advice import warn_of_missing_password, warn_of_variables
+from raftctl.config.file import ContextEntry
+from raftctl.config.node_drivers import with_members
 from raftctl.config.settings import Settings
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
@@ -39,6 +40,8 @@ def connect(
     Raises:
         CtlError: `config` if the settings cannot be used.
     """
+    warn_of_variables(settings)
+    warn_of_missing_password(settings)
     login = Login(settings.user, settings.password, settings.request_timeout_s) if settings.user is not None else None
     channels = Channels(tls=tls, login=login, deadline=deadline, changes=changes, verbose=settings.flags.verbose)
     entry, name = settings.context, settings.context_name
@@ -50,16 +53,9 @@ def connect(
     is_of_context = settings.endpoints_are_of_context and tuple(endpoints) == settings.endpoints
     identity = Identity(name if is_of_context else None, entry.cluster_id)
     poller = Poller(
-        channels, [_with_port(url) for url in endpoints], numbering, name or "", identity, needs_quota=needs_quota
+        channels, [with_client_port(url) for url in endpoints], numbering, name or "", identity, needs_quota=needs_quota
     )
     return EtcdClient(channels, poller, request_timeout_s=settings.request_timeout_s, poll_timeout_s=settings.poll_timeout_s)
-
-
-def _with_port(url: str) -> str:
-    """Return `url`, with etcd's default port if the URL has no port."""
-    scheme, _, rest = url.partition("://")
-    host = rest.partition("/")[0]
-    return f"{scheme}://{host}" if ":" in host.rpartition("]")[2] else f"{scheme}://{host}:{PORT}"
 
 
 def _keep(context: str, new: Mapping[str, int]) -> None:
@@ -69,12 +65,5 @@ def _keep(context: str, new: Mapping[str, int]) -> None:
     """
     from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
 
-    def numbered(entry: ContextEntry) -> ContextEntry:
-        nodes = dict(entry.nodes)
-        default = NodeEntry(driver="kubeadm" if entry.manifest else "manual")
-        for member, number in new.items():
-            nodes[number] = msgspec.structs.replace(nodes.get(number, default), member=member)
-        return msgspec.structs.replace(entry, nodes=nodes)
-
     with contextlib.suppress(CtlError):
-        change_context(context, numbered)
+        change_context(context, lambda entry: with_members(entry, new))

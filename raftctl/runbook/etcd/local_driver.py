@@ -22,6 +22,7 @@ import msgspec
 
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import host_and_port
+from raftctl.config.environment import without_secrets
 from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
 from raftctl.errors import CtlError, os_errors_as
@@ -247,7 +248,7 @@ class LocalMember:
         """
         words = (as_before and self._process.before) or self._process.words
         process = joining(msgspec.structs.replace(self._process, words=words), initial_cluster)
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD_", "RAFTCTL_"))}
+        inherited = {name: value for name, value in without_secrets().items() if not name.startswith(("ETCD_", "RAFTCTL_"))}
         try:
             self.log.parent.mkdir(parents=True, exist_ok=True)
             with self.log.open("ab") as log:
