@@ -24,6 +24,7 @@ from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.client.http_types import NO_TLS_FILES, Tls
 from raftctl.client.parallel import ParallelCalls
 from raftctl.client.transport import NoReplyError, NotSentError, Transport, cause_of
+from raftctl.cluster.pods import CREDENTIALS, pod_at
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.reading import as_config_error
 from raftctl.credentials.renewal import folder_of, in_folder, renewing
@@ -109,6 +110,9 @@ def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls
     found = re.match(r"node-(\d+)\.", theirs.hosts[0]) if theirs is not None and theirs.hosts else None
     folder = folder_of(files.cacert)
     if theirs is not None and found is not None and theirs.not_after < time.time():
+        if pod_at(f"https://{host}"):
+            renew = Advice("renew it on your computer", renewing(f"node-{found[1]}", folder))
+            return Advice(renew, f"then write it to the Kubernetes secret ({CREDENTIALS})", "or correct the clock")
         return Advice("renew it", renewing(f"node-{found[1]}", folder), "or correct the clock")
     if found is not None and why.reason == "wrong_name":
         move = in_folder(Command("cert node", f"{found[1]}={host}", renew=True), folder)

@@ -143,3 +143,17 @@ def test_a_recovery_plan_is_carried_out_in_the_pod(advice, tmp_path, monkeypatch
     (tmp_path / "n1.json").write_text(re.sub(r'"management": "[^"]*"', '"management": "http://raft-0.raft:9101"', text))
     command = "kubectl exec -i raft-0 -- raft-engine new-cluster --config /run/raft/node.toml --plan - --confirm orders"
     assert command in advice("recover plan n1.json --lost 2=burnt --lost 3=burnt --to plan.json")
+
+
+def test_a_certificate_is_renewed_outside_the_pods(advice, cluster):
+    authority = {
+        "names": ["demo"],
+        "subject": "CA",
+        "not_before": "2000-01-01T00:00:00Z",
+        "not_after": "2999-01-01T00:00:00Z",
+    }
+    ended = authority | {"names": ["node-3.demo"], "issuer": "CA", "not_after": "2001-01-01T00:00:00Z"}
+    cluster.nodes[3]["tls"] = {"mode": "allow", "domain": "demo", "certificate": ended, "authorities": [authority]}
+    text = advice()
+    assert "on your computer: raftctl cert renew node-3" in text
+    assert pods.CREDENTIALS in text

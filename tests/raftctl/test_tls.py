@@ -15,6 +15,7 @@ import pytest
 
 from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
+from raftctl.cluster.pods import Pod
 from raftctl.commands import completers
 from raftctl.errors import CtlError
 from tests.certificates import CLIENT, DAY, Authority
@@ -121,6 +122,12 @@ def test_an_expired_node(raftctl, authority, node):
     assert "expired on 20" in message
     assert "clock says 20" in message
     assert mentions(hint, "raftctl cert renew node-1", "clock")
+
+
+def test_an_expired_node_in_a_pod(raftctl, authority, node, monkeypatch):
+    monkeypatch.setattr("raftctl.client.tls.pod_at", lambda _url: Pod("raft-0"))  # no pod's name resolves here
+    _message, hint = distrusted(raftctl, authority, node, authority.node(1, begins=-10 * DAY, ends=-4 * DAY))
+    assert mentions(hint, "raftctl cert renew node-1", "Kubernetes secret")
 
 
 def test_a_node_whose_certificate_begins_later(raftctl, authority, node):
