@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-tenth test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
+.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-tenth test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes compose pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -162,6 +162,9 @@ rehearsal: $(TOOLS) ## A production cluster on hosts with real systemd and sshd,
 
 kubernetes: $(TOOLS) ## The guide for Kubernetes on real kubelets, beside a writer; needs root and micromamba; EVENTS="…" for some
 	@tests/rehearsal/kubernetes/lab.sh run $(EVENTS)
+
+compose: $(TOOLS) ## The Compose cluster on Docker Engine, used from its host and from containers; needs root and micromamba
+	@REHEARSAL_NAME=raftctl-kubernetes $(BIN)/python -m tests.rehearsal.compose
 
 pictures: $(TOOLS) ## Take the pictures of docs/images again, from a local cluster and the benchmarks' results; needs Chromium
 	@$(BIN)/python -m scripts.pictures

@@ -9,6 +9,9 @@ x-node: &node
   tmpfs: [/tmp]  # for raft-engine inspect
   cap_drop: [ALL]
   security_opt: [no-new-privileges:true]
+  environment:  # for raftctl in these containers
+    RAFTCTL_ENDPOINT: n1:9101,n2:9101,n3:9101
+    RAFTCTL_STATE: /tmp/raftctl
   stop_grace_period: 60s
   healthcheck:
     test: python -c "import urllib.request as r; r.urlopen('http://127.0.0.1:9101/livez', timeout=2)"

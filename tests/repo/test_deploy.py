@@ -205,6 +205,14 @@ def test_the_containers_have_valid_settings_in_files():
         assert load_node_config(COMPOSE.parent / config["file"]).node_id == int(name.removeprefix("n"))
 
 
+def test_another_container_can_write_to_each_node_by_the_name_of_its_service():
+    compose = yaml.safe_load(COMPOSE.read_text())
+    for name, service in compose["services"].items():
+        settings = tomllib.loads((COMPOSE.parent / f"{name}.toml").read_text())
+        assert (settings["security"]["allowed_hosts"], settings["kv"]["forward_writes"]) == ([name], True)
+        assert service["ports"] == [f"{settings['advertise']['management'].removeprefix('http://')}:9101"]
+
+
 def test_the_health_check_is_one_text():
     """Podman 4.3 splits the items of a list at their spaces."""
     services = yaml.safe_load(COMPOSE.read_text())["services"].values()

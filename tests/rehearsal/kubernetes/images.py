@@ -16,6 +16,7 @@ import shutil
 import tarfile
 import tempfile
 import tomllib
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any, Final
 
@@ -89,13 +90,27 @@ def load(image: Image, host: Host) -> None:
     """Import an image, without the layers that the host has."""
     ctr = ("ctr", "--namespace=k8s.io")
     present = host.run(*ctr, "content", "list", "--quiet").split()
-    with tarfile.open(host.path("/tmp/image.tar"), "w") as archive:
-        for layer in image.layers:
-            if layer.digest not in present:
-                archive.add(layer.archive, _blob(layer.digest))
-        _describe(image, archive)
+    save(image, host.path("/tmp/image.tar"), without=present)
     host.run(*ctr, "images", "import", "/tmp/image.tar")
     host.path("/tmp/image.tar").unlink()
+
+
+def save(image: Image, file: Path, *, without: Collection[str] = ()) -> None:
+    """Write an archive for containerd or Docker. `without` has the digests of layers to leave out."""
+    with tarfile.open(file, "w") as archive:
+        for layer in image.layers:
+            if layer.digest not in without:
+                archive.add(layer.archive, _blob(layer.digest))
+        _describe(image, archive)
+
+
+def install_programs(image: Image, host: Host) -> None:
+    """Give a host the raftctl and the raft-engine of an image."""
+    shutil.rmtree(host.path("/opt/raft"), ignore_errors=True)
+    for layer in image.layers[1:]:
+        shutil.copy(layer.archive, host.path("/tmp/layer.tar"))
+        host.run("tar", "--extract", "--file=/tmp/layer.tar", "--directory=/", "./opt/raft")
+    host.run("ln", "-sf", "/opt/raft/bin/raftctl", "/opt/raft/bin/raft-engine", "/usr/local/bin")
 
 
 def full_name(name: str) -> str:
@@ -168,7 +183,7 @@ def _packed(directory: Path) -> Layer:
 
 
 def _describe(image: Image, archive: tarfile.TarFile) -> None:
-    """Add the documents of an OCI image layout."""
+    """Add the documents of an OCI image layout, and the list that Docker reads instead."""
 
     def add(name: str, content: bytes) -> None:
         entry = tarfile.TarInfo(name)
@@ -191,6 +206,8 @@ def _describe(image: Image, archive: tarfile.TarFile) -> None:
     manifest = add_blob("manifest", {"schemaVersion": 2, "config": config, "layers": layers})
     manifests = [manifest | {"annotations": {"io.containerd.image.name": full_name(name)}} for name in image.names]
     add("index.json", msgspec.json.encode({"schemaVersion": 2, "manifests": manifests}))
+    blobs = {"Config": _blob(config["digest"]), "Layers": [_blob(layer.digest) for layer in image.layers]}
+    add("manifest.json", msgspec.json.encode([blobs | {"RepoTags": [*map(full_name, image.names)]}]))
     add("oci-layout", msgspec.json.encode({"imageLayoutVersion": "1.0.0"}))
 
 

@@ -81,11 +81,7 @@ class Lab:
 
     def install_raftctl(self, image: images.Image) -> None:
         """Give the operator the raftctl of an image."""
-        shutil.rmtree(self.desk.path("/opt/raft"), ignore_errors=True)
-        for layer in image.layers[1:]:
-            shutil.copy(layer.archive, self.desk.path("/tmp/layer.tar"))
-            self.desk.run("tar", "--extract", "--file=/tmp/layer.tar", "--directory=/", "./opt/raft")
-        self.desk.run("ln", "-sf", "/opt/raft/bin/raftctl", "/opt/raft/bin/raft-engine", "/usr/local/bin")
+        images.install_programs(image, self.desk)
 
     def refresh(self) -> None:
         """Give the operator `deploy/` as it is now, and `released/deploy/`. Provide free volumes."""
