@@ -105,14 +105,20 @@ def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
     failed = [item for item in findings if item.verdict.refuses]
     if not failed:
         return None
+    by_rule: dict[str, list[Finding]] = {}  # a rule may fail for several nodes
+    for item in failed:
+        by_rule.setdefault(item.rule, []).append(item)
     return CtlError(
         "refused",
         f"refused to {what}",
         unchanged=True,
         reasons=[str(item) for item in failed],
         hint=_hints(failed),
-        rule_ids=[item.rule for item in failed],
-        measured={item.rule: {"measured": item.measured, "threshold": item.threshold} for item in failed},
+        rule_ids=[*by_rule],
+        measured={
+            rule: {"measured": "; ".join(item.measured for item in items), "threshold": items[-1].threshold}
+            for rule, items in by_rule.items()
+        },
     )
 
 
@@ -129,5 +135,5 @@ def _hints(failed: Sequence[Finding]) -> Hint:
     enough = all(item.overridable for item in failed)
     steps = [step for item in failed if enough or not item.overridable for step in Advice(item.hint).steps]
     if not steps and enough:
-        return "to continue anyway, add " + " ".join(f"--override {item.rule}" for item in failed)
+        return "to continue anyway, add " + " ".join(dict.fromkeys(f"--override {item.rule}" for item in failed))
     return Advice(*dict.fromkeys(steps))

@@ -42,7 +42,14 @@ _PROGRAMS = {
 verb=$1
 for unit; do :; done
 case $verb in
-show) echo "ETCD_NAME=$unit ETCD_DATA_DIR={folder}/$unit" ;;
+show)
+  case ${2#*=} in
+  ExecStart) echo "{ path={program} ; argv[]={program} ; ignore_errors=no }" ;;
+  Environment) echo "ETCD_NAME=$unit ETCD_DATA_DIR={folder}/$unit" ;;
+  EnvironmentFiles) echo "{folder}/$unit.env (ignore_errors=no)" ;;
+  MainPID) cat "$unit.pid" 2> /dev/null || echo 0 ;;
+  esac
+  ;;
 stop) end "$unit" ;;
 start) begin "$unit" env "ETCD_NAME=$unit" "ETCD_DATA_DIR={folder}/$unit" $(tr -d '"' < "$unit.env") {program} ;;
 esac
@@ -83,7 +90,7 @@ COMMANDS = {
 class ManagedCluster(EtcdCluster):
     """Three members that a service manager runs; raftctl uses its script."""
 
-    def __init__(self, folder: Path, manager: str) -> None:
+    def __init__(self, folder: Path, manager: str, scripts: Path = ROOT / "examples/etcd") -> None:
         super().__init__(folder, program=CURRENT)
         self.manager = manager
         programs = folder / "bin"
@@ -93,7 +100,7 @@ class ManagedCluster(EtcdCluster):
             (programs / name).write_text(whole, "utf-8")
             (programs / name).chmod(0o755)
         variables = COMMANDS[manager].replace("{folder}", str(folder))
-        script = ROOT / "examples" / "etcd" / f"{manager}.sh"
+        script = scripts / f"{manager}.sh"
         self.command = f"env PATH={programs}:{os.environ['PATH']} {variables} sh {script}"
         self.commands = {verb: f"{self.command} {verb}" for verb in ("check", "stop", "wipe", "start")}
         self.commands |= {verb: f"{self.command} {verb} {{retired}}" for verb in ("load", "restore")}

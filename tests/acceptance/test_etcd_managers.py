@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.cluster import ROOT
-from tests.acceptance.etcd_cluster import CURRENT, needs_etcd, needs_etcdutl
+from tests.acceptance.etcd_cluster import CURRENT, YES, needs_etcd, needs_etcdutl
 from tests.acceptance.etcd_control_plane import ControlPlane
 from tests.acceptance.etcd_managers import COMMANDS, ManagedCluster
+from tests.acceptance.releases import RELEASED, source_of
 
 pytestmark = pytest.mark.full
 
@@ -39,6 +40,19 @@ def test_a_member_is_rebuilt_and_all_are_restored_by_the_script_of_its_service_m
             etcdutl = str(CURRENT.with_name("etcdutl"))
             restored = cluster.data("backup", "restore", receipt["backup"], "--etcdutl", etcdutl, "--yes", "--confirm", "cp")
             assert len([*tmp_path.glob(f"m?/{restored['retired']}/snap/db")]) == 3
+
+
+@needs_etcd
+def test_a_copy_of_the_released_script_still_restarts_and_rebuilds(tmp_path: Path):
+    scripts = source_of(RELEASED["0.5.0"], tmp_path) / "raftctl/runbook/etcd/scripts"
+    with ManagedCluster(tmp_path, "systemd", scripts) as cluster:
+        cluster.create()
+        cluster.add_context()
+        cluster.wait_for_health()
+        cluster.add_commands(cluster.commands)
+        cluster.done("rolling-restart", "--only", "3", *YES)
+        receipt = cluster.data("rejoin-node", "2", *YES)
+        assert receipt["new_id"] != receipt["old_id"]
 
 
 @needs_etcdutl

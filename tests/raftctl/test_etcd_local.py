@@ -66,7 +66,7 @@ def test_a_member_joins_with_the_present_members_and_its_own_settings():
         ("http://192.0.2.1:2379", None, "does not run on this machine"),
         ("http://127.0.0.1:1", None, "its command line is unknown"),
         ("http://127.0.0.1:1", "etcd --name m2", "`start` in the context is not the command line of the member m1"),
-        ("http://127.0.0.1:1", "etcd --name m1 --config-file etcd.yaml", "reads its options from a file"),
+        ("http://127.0.0.1:1", "etcd --name m1 --config-file etcd.yaml", "etcd.yaml cannot be read"),
     ],
 )
 def test_what_is_no_process_of_ours_is_left_alone(url, start, message):
@@ -74,6 +74,15 @@ def test_what_is_no_process_of_ours_is_left_alone(url, start, message):
         process_of("m1", url, start)
     assert refused.value.code == "refused"
     assert "--driver command" in refused.value.hint
+
+
+def test_a_member_with_a_configuration_file_is_restarted_as_it_is_but_not_rebuilt(tmp_path):
+    (tmp_path / "etcd.yaml").write_text("name: m1\ndata-dir: /srv/m1\n")
+    start = f"etcd --name ignored --config-file {tmp_path}/etcd.yaml"
+    process = process_of("m1", "http://127.0.0.1:1", start)
+    assert (process.directories, joining(process, CLUSTER).words) == (["/srv/m1"], shlex.split(start))
+    with pytest.raises(CtlError, match="reads its options from a file"):
+        process_of("m1", "http://127.0.0.1:1", start, wipes=True)
 
 
 @pytest.fixture

@@ -9,12 +9,13 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from raftctl.checks.findings import refusal
 from raftctl.client.etcd.messages import Place
 from raftctl.config.manifest import Manifest
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd.local_driver import MemberProcess, joining
-from raftctl.runbook.etcd.machine import Machine
+from raftctl.runbook.etcd.machine import Machine, check_machines, drivers_work
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.static_pod import DATA_SCRIPT
 from tests.raftctl import fake_ssh
@@ -22,7 +23,7 @@ from tests.raftctl import fake_ssh
 pytestmark = pytest.mark.slow
 URL, OTHER_URL = "https://127.0.0.1:2380", "https://127.0.0.11:2380"
 MEMBERS = f"cp1={URL},cp2={OTHER_URL}"
-SESSION = SimpleNamespace(settings=SimpleNamespace(context=None))
+SESSION = SimpleNamespace(settings=SimpleNamespace(context=None, context_name=None))
 
 
 def pod(*options):
@@ -53,8 +54,8 @@ def member(name="cp1", url=URL):
     return Machine(1, "ssh", Place(name, "a", url, ""), None, None)
 
 
-def over_ssh(machine, verb):
-    words = machine.words(SESSION, verb, {"retired": "retired-1", "initial_cluster": MEMBERS})
+def over_ssh(machine, verb, **values):
+    words = machine.words(SESSION, verb, {"retired": "retired-1", "initial_cluster": MEMBERS, **values})
     return MachineReport(machine.run(words, verb, 120.0, poll, lambda _line: None), 1)
 
 
@@ -124,6 +125,52 @@ def test_the_user_of_a_service_must_be_able_to_write_its_new_data(manager, tmp_p
     member().judge(check(denied), Needs())
     for report in (check(allowed), check(unknown), check(denied, "*=User | *StateDirectory*")):
         member().judge(report, needs)
+
+
+def test_a_log_on_a_mount_point_refuses_only_the_jobs_that_move_it(tmp_path):
+    report = MachineReport(subprocess.check_output(["sh", DATA_SCRIPT, "check", "-", tmp_path, "/proc"], text=True), 1)
+    member().judge(report, Needs())
+    for needs in (Needs(wipes=True), Needs(load_bytes=1)):
+        with pytest.raises(CtlError, match="mount point"):
+            member().judge(report, needs)
+
+
+@pytest.mark.parametrize("manager", ["docker"], indirect=True)
+@pytest.mark.parametrize("options", ["--name cp1 --discovery-srv a", "--name cp1 --data-dir /d", ""])
+def test_a_container_that_cannot_be_made_again_is_restarted_as_it_is(manager, tmp_path, options):
+    def docker(removes):
+        inspect = f"case $3 in *AutoRemove*) echo {removes} ;; *) echo ' --name cp1' ;; esac"
+        fake_ssh.program(
+            tmp_path / "bin", "docker", f"case $1 in inspect) {inspect} ;; *) echo $1 >> {tmp_path}/calls ;; esac"
+        )
+
+    (tmp_path / manager).write_text(f'CONTAINER=etcd\nIMAGE=etcd\nRUN_OPTIONS=\nETCD_OPTIONS="{options}"\n')
+    docker("false")
+    member().judge(report := over_ssh(member(), "check"), Needs())
+    with pytest.raises(CtlError, match="could not join"):
+        member().judge(report, Needs(wipes=True))
+    over_ssh(member(), "start")
+    docker("true")
+    with pytest.raises(CtlError, match="would remove"):
+        over_ssh(member(), "stop")
+    assert (tmp_path / "calls").read_text().split() == ["version", "start"]
+
+
+@pytest.mark.parametrize("manager", ["systemd"], indirect=True)
+def test_each_failing_machine_gets_a_line_without_the_report(manager, tmp_path):
+    (tmp_path / manager).write_text("ETCD_NAME=cp1\nETCD_FORCE_NEW_CLUSTER=true\n")
+    machines = [Machine(node, "ssh", member().place, None, None) for node in (1, 2)]
+    error = refusal(drivers_work(machines, check_machines(SESSION, machines), Needs()), "restart")
+    assert (error.rule_ids, len(error.reasons), "raftctl:" in error.message) == (("drivers-work",), 2, False)
+    assert error.measured["drivers-work"]["measured"].count("force-new-cluster") == 2
+
+
+@pytest.mark.parametrize("manager", ["systemd"], indirect=True)
+def test_only_a_member_that_joins_gets_its_options_edited(manager, tmp_path):
+    over_ssh(member(), "start")
+    assert MEMBERS not in (tmp_path / manager).read_text()
+    over_ssh(member(), "start", member_id="b")
+    assert MEMBERS in (tmp_path / manager).read_text()
 
 
 def test_no_member_joins_with_discovery():

@@ -52,6 +52,8 @@ _EXAMPLES: Final = {
     "restore": "ssh HOST sudo -u raft /usr/local/bin/raft-engine restore --config FILE --retired {retired}",
     "check": "ssh HOST sudo true",
 }
+REPORT_LINE: Final = re.compile(r"^raftctl: ([a-z-]+)=([^\r\n]*)", re.MULTILINE)
+"""A line of output in which a command reports to raftctl. It is not meant for people."""
 _TAIL_LINES: Final = 5
 _POLL_EVERY_S: Final = 0.1
 
@@ -251,5 +253,5 @@ def kill(process: subprocess.Popen[bytes]) -> None:
 
 def last_lines(output: str) -> str:
     """Return the end of a command's output, as the end of a message."""
-    lines = output.strip().splitlines()[-_TAIL_LINES:]
+    lines = [line for line in output.strip().splitlines() if not REPORT_LINE.match(line)][-_TAIL_LINES:]
     return f": {' | '.join(map(printable, lines))}" if lines else ""

@@ -22,12 +22,12 @@ from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.listening import accepts_connections
 from raftctl.errors import CtlError, usage
 from raftctl.runbook.drivers.bystanders import sparing_others
-from raftctl.runbook.drivers.command import check_templates, time_limit_s, warn_of_templates
+from raftctl.runbook.drivers.command import REPORT_LINE, check_templates, time_limit_s, warn_of_templates
 from raftctl.runbook.drivers.manual import POLLS_UNTIL_DOWN
 from raftctl.runbook.drivers.selection import check_commands_are_ours
 from raftctl.runbook.etcd.local_driver import LocalMember
 from raftctl.runbook.etcd.machine import CONNECT_S, DRIVERS_WORK, DrivenState, Machine
-from raftctl.runbook.etcd.machine_report import LINE, MachineReport, Needs
+from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.patience import while_progressing
 from raftctl.runbook.framework import AWAITS_OPERATOR, Run
 from raftctl.runbook.journal import runs_path
@@ -302,7 +302,7 @@ class MemberDriver:
         limit_s = time_limit_s(run.session.settings.node(machine.node))
         limit_s = min(limit_s, self._limit_s or limit_s) if verb == "stop" else limit_s
         output = machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
-        if verb in {"check", "stop"} and LINE.search(output):
+        if verb in {"check", "stop"} and REPORT_LINE.search(output):
             self._report = MachineReport(output, machine.node)
 
     def _print(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
@@ -323,5 +323,5 @@ class MemberDriver:
             self._run.output.say(printable(f"please {request}"))
 
     def _show(self, line: str) -> None:
-        if LINE.match(line) is None:
+        if REPORT_LINE.match(line) is None:
             self._run.quote(line)

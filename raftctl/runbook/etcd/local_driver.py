@@ -25,6 +25,7 @@ from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import without_secrets
 from raftctl.config.manifest import options_of
 from raftctl.config.paths import state_path
+from raftctl.config.reading import read_bytes
 from raftctl.errors import CtlError, os_errors_as
 from raftctl.local_cluster import has_socket, listening_sockets
 from raftctl.runbook.drivers.command import last_lines
@@ -42,6 +43,7 @@ class MemberProcess(msgspec.Struct, frozen=True):
     Attributes:
         variables: The environment variables whose names begin with ETCD_.
         before: The command line with which the member ran, if `words` is a different command line.
+        file_options: The name and the directories in the member's --config-file; None without such a file.
     """
 
     words: list[str]
@@ -49,9 +51,12 @@ class MemberProcess(msgspec.Struct, frozen=True):
     variables: dict[str, str] = {}
     log: str | None = None
     before: list[str] | None = None
+    file_options: dict[str, str] | None = None
 
     def option(self, name: str) -> str | None:
-        """Return an option, from the command line or its variable."""
+        """Return an option, from the command line or its variable. With a --config-file, etcd reads only that file."""
+        if self.file_options is not None:
+            return self.file_options.get(name)
         found = [value for word, value, _at in options_of(self.words[1:]) if word == name]
         return found[-1] if found else self.variables.get(_variable(name))
 
@@ -79,6 +84,8 @@ def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
     Args:
         initial_cluster: `NAME=PEER-URL` of all members, separated by commas.
     """
+    if process.file_options is not None:  # such a member is only started with data, so it needs no list
+        return process
     members = [member.partition("=") for member in initial_cluster.split(",")]
     own = ",".join(url for name, _, url in members if name == (process.option("name") or "default"))
     words = process.words[:1]
@@ -92,12 +99,13 @@ def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
     return msgspec.structs.replace(process, words=words, variables=variables)
 
 
-def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
+def process_of(name: str, client_url: str, start: str | None, *, wipes: bool = False) -> MemberProcess:
     """Return how the member `name` is started.
 
     Args:
         start: The member's command line in the context. It takes precedence over the command line of the
             running process, so that a restart can change options.
+        wipes: Whether the member is going to join again, for which its options must be changed.
 
     Raises:
         CtlError: `refused` if the member runs elsewhere, if its command line is unknown, or if `start` names
@@ -108,13 +116,14 @@ def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
         raise CtlError("refused", f"{name} does not run on this machine, but at {printable(client_url)}", hint=_INSTEAD)
     pid = _pid_at(port)
     if pid is not None:
-        process = _read(pid) if start is None else _restarted(name, _read(pid), start)
+        running = _with_its_file(_read(pid))
+        process = running if start is None else _restarted(name, running, start)
     elif start is not None:
-        process = MemberProcess(shlex.split(start), str(Path.home()))
+        process = _with_its_file(MemberProcess(shlex.split(start), str(Path.home())))
     else:
         hint = Advice(f"write its command line into the context: start = 'etcd --name {name} …'", f"or {_INSTEAD}")
         raise CtlError("refused", f"{name} is not a running process of yours, so its command line is unknown", hint=hint)
-    if process.option("config-file"):
+    if wipes and process.file_options is not None:
         raise CtlError(
             "refused", f"{name} reads its options from a file, which the driver local does not change", hint=_INSTEAD
         )
@@ -125,13 +134,38 @@ def process_of(name: str, client_url: str, start: str | None) -> MemberProcess:
     return process
 
 
+def _with_its_file(process: MemberProcess) -> MemberProcess:
+    """Return the process with the options of its --config-file, if it has one.
+
+    Raises:
+        CtlError: `refused` if the file cannot be read, or if the member would start as a cluster of its own.
+    """
+    import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
+
+    process = msgspec.structs.replace(process, file_options=None)
+    if (path := process.path("config-file")) is None:
+        return process
+    try:
+        with os_errors_as("refused", f"{path} cannot be read", hint=_INSTEAD):
+            options = yaml.safe_load(read_bytes(path))
+    except (yaml.YAMLError, RecursionError):
+        options = None
+    if not isinstance(options, dict):
+        raise CtlError("refused", printable(f"{path} is not a configuration of etcd"), hint="correct that file")
+    if options.get("force-new-cluster"):
+        message = f"{path} has force-new-cluster, so the member would start as a cluster of its own"
+        raise CtlError("refused", printable(message), hint="remove that option")
+    needed = {name: str(options[name]) for name in ("name", "data-dir", "wal-dir") if options.get(name)}
+    return msgspec.structs.replace(process, file_options=needed)
+
+
 def _restarted(name: str, running: MemberProcess, start: str) -> MemberProcess:
     """Return the process of a running member, with `start` as its new command line.
 
     Raises:
         CtlError: `refused` if `start` names different directories than the running process uses.
     """
-    process = msgspec.structs.replace(running, words=shlex.split(start), before=running.words)
+    process = _with_its_file(msgspec.structs.replace(running, words=shlex.split(start), before=running.words))
     for option, old, new in (
         ("data-dir", running.data_dir, process.data_dir),
         ("wal-dir", running.path("wal-dir"), process.path("wal-dir")),

@@ -2,15 +2,16 @@
 
 The `check` of each shipped script requires the following:
 
-- all scripts: The machine has this member, the directories can be changed, and a `--wal-dir` is not a mount point.
-- all scripts, for a rebuild or a restore: The data disk has room for the database and 128 MB of log. A restore
-  also needs `etcd-data.sh` and `tar`.
+- all scripts: The machine has this member.
+- all scripts, for a rebuild or a restore: The directories are known and can be changed, and a `--wal-dir` is not a
+  mount point. The data disk has room for the database and 128 MB of log. A restore also needs `etcd-data.sh` and `tar`.
 - `kubeadm.sh`: No other file among the manifests defines the member, and the manifest has no
-  `--force-new-cluster`. For a rebuild, the manifest is this member's, and `--initial-cluster` can be
-  set in it.
-- `systemd.sh`: The unit exists, reads `ENV_FILE`, and has no option on its command line that the script
-  would miss. For a rebuild or a restore, the user of the unit can write to the directories.
-- `docker.sh`: The daemon answers, and `OPTIONS_FILE` is complete.
+  `--force-new-cluster`. The data is on a hostPath, because a stop deletes the pod. For a rebuild, the manifest is
+  this member's, and `--initial-cluster` can be set in it.
+- `systemd.sh`: The unit exists, and starts the member with its data. For a rebuild or a restore, the user of the
+  unit can write to the directories. For a rebuild, `initial-cluster` and its state can be set where they are written.
+- `docker.sh`: The daemon answers, and the container outlasts a stop or can be made again. For a rebuild or a
+  restore, `OPTIONS_FILE` is complete.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftctl.advice import Advice
 from raftctl.checks.findings import Finding, enforce, finding, warning
 from raftctl.client.etcd.messages import Place
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import ask_each
 from raftctl.deadline import poll
+from raftctl.errors import CtlError, or_error
 from raftctl.runbook.builtin.rolling_restart import RestartState
 from raftctl.runbook.drivers.command import run_words, verb_words
 from raftctl.runbook.drivers.interface import Poll
@@ -151,7 +152,8 @@ class Machine(msgspec.Struct, frozen=True):
         if self.driver == "ssh":
             scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
             shell = ["sh", "-c", scripts.pop("ssh.sh"), "sh", *itertools.chain(*scripts.items())]
-            return ["env", *names, *manifest_variables(manifest_of(session)), *shell, "--", verb, argument]
+            has_data = [] if "member_id" in values else ["RAFTCTL_HAS_DATA=yes"]  # only a member that joins has a new id
+            return ["env", *names, *has_data, *manifest_variables(manifest_of(session)), *shell, "--", verb, argument]
         if self.driver != "command":
             directories = self.process.directories if self.process else ["DATA-DIR"]
             return ["sh", str(DATA_SCRIPT), verb, argument or "-", *directories]
@@ -171,12 +173,18 @@ class Machine(msgspec.Struct, frozen=True):
             show(printable(line))
         return output
 
+    def changed_files(self, report: MachineReport | CtlError | None) -> list[str]:
+        """Return the files that a rebuild edits on the machine, as far as its driver tells."""
+        if self.pod is not None:
+            return [self.pod.manifest]
+        return report.changed_files if isinstance(report, MachineReport) else []
+
     def judge(self, report: MachineReport, needs: Needs) -> None:
         """Check a report of this machine; see `MachineReport.check`."""
         report.check(self.place.name, needs, finds_directories=self.pod is None, peer_url=self.place.peer_url)
 
 
-def locate(session: Session, state: DrivenState, node: int, driver: str, place: Place) -> Machine:
+def locate(session: Session, state: DrivenState, node: int, driver: str, place: Place, *, wipes: bool = False) -> Machine:
     """Record what a driver must know about a member before the member is stopped, and return the member.
 
     Raises:
@@ -188,32 +196,50 @@ def locate(session: Session, state: DrivenState, node: int, driver: str, place: 
         entry = session.settings.node(node)
         # With the driver `command`, `start` is not etcd's own command line.
         start = None if entry.driver == "command" else entry.start
-        state.processes[node] = process_of(place.name, place.client_url, start)
+        state.processes[node] = process_of(place.name, place.client_url, start, wipes=wipes)
     return Machine.of(state, node, driver, place)
 
 
-def drivers_work(session: Session, machines: Sequence[Machine], needs: Needs) -> Finding:
-    """Return the rule that the drivers can do their work. The command `check` runs on each machine that has this command."""
+def check_machines(session: Session, machines: Sequence[Machine]) -> dict[int, MachineReport | CtlError]:
+    """Run the command `check` on each machine that has this command, and return its report or its failure."""
 
-    def check(machine: Machine) -> None:
+    def check(machine: Machine) -> MachineReport:
         words = machine.words(session, "check", {"cluster": session.settings.context_name or "", "initial_cluster": ""})
-        machine.judge(MachineReport(machine.run(words, "check", _CHECK_S, poll, lambda _line: None), machine.node), needs)
+        return MachineReport(machine.run(words, "check", _CHECK_S, poll, lambda _line: None), machine.node)
 
-    wanted = "each machine is reachable, and has the needed tools and disk space"
-    lacking = [one.node for one in machines if one.driver == "command" and session.settings.node(one.node).check is None]
-    checked = {one.node: one for one in machines if not one.asks and one.node not in lacking}
-    found = ask_each(lambda node: check(checked[node]), [*checked])
-    if errors := [error for error in found.values() if error is not None]:
-        hints = dict.fromkeys(error.hint or needs.if_unreachable for error in errors)
-        measured = "; ".join(error.message for error in errors)
-        return finding(DRIVERS_WORK, False, measured, wanted, hint=Advice(*hints), overridable=True)
+    def has_check(machine: Machine) -> bool:
+        return not machine.asks and (machine.driver != "command" or session.settings.node(machine.node).check is not None)
+
+    checked = {one.node: one for one in machines if has_check(one)}
+    return ask_each(lambda node: check(checked[node]), [*checked])
+
+
+def drivers_work(
+    machines: Sequence[Machine], reports: Mapping[int, MachineReport | CtlError], needs: Needs
+) -> list[Finding]:
+    """Return the rule that the drivers can do their work: one finding for each machine that fails, or else one for all.
+
+    Args:
+        reports: The result of `check_machines`.
+    """
+    wanted = "a working driver"
+    failures = []
+    for machine in machines:
+        report = reports.get(machine.node)
+        error = or_error(machine.judge, report, needs) if isinstance(report, MachineReport) else report
+        if error is not None:
+            hint = error.hint or needs.if_unreachable
+            failures.append(finding(DRIVERS_WORK, False, error.message, wanted, hint=hint, overridable=True))
+    if failures:
+        return failures
     asked = [one.node for one in machines if one.asks]
+    lacking = [one.node for one in machines if not one.asks and one.node not in reports]
     parts = [f"{node_list(lacking, 'has', 'have')} no `check` command in the context"] if lacking else []
     parts += [f"you operate {node_list(asked)} by hand, without --driver ssh"] if asked else []
     if parts:
         measured = f"not checked, because {' and '.join(parts)}"
-        return warning(DRIVERS_WORK, measured, wanted, overridable=True)
-    return finding(DRIVERS_WORK, True, f"checked for {node_list([*checked])}", wanted, overridable=True)
+        return [warning(DRIVERS_WORK, measured, wanted, overridable=True)]
+    return [finding(DRIVERS_WORK, True, f"checked for {node_list([*reports])}", wanted, overridable=True)]
 
 
 def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
@@ -223,4 +249,4 @@ def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
         CtlError: `refused` if a driver cannot do its work.
     """
     if DRIVERS_WORK not in run.overrides:
-        enforce([drivers_work(run.session, machines, needs)], "stop the member")
+        enforce(drivers_work(machines, check_machines(run.session, machines), needs), "stop the member")

@@ -1,24 +1,25 @@
 """Parses and judges what a driver's commands `check` and `stop` report about a member's machine.
 
 A report is the lines of the output that have the form `raftctl: NAME=VALUE`. Each line is optional, so a
-command that only succeeds or fails is a valid `check`.
+command that only succeeds or fails is a valid `check`. A `check` fails only for what every job needs. It reports
+the conditions of single jobs as `cannot-restart`, `cannot-load` (a restore), `cannot-join` (a rebuild) and
+`cannot-write` (both). Each line `changes` names a file that a rebuild edits.
 """
 
 from __future__ import annotations
 
 import base64
-import re
 from pathlib import PurePosixPath
 from typing import Final
 
 import msgspec
 
-from raftctl.advice import Advice
+from raftctl.advice import Advice, Command
 from raftctl.config.manifest import Manifest
 from raftctl.errors import CtlError
+from raftctl.runbook.drivers.command import REPORT_LINE
 from raftctl.text import human_bytes, printable
 
-LINE: Final = re.compile(r"^raftctl: ([a-z-]+)=([^\r\n]*)", re.MULTILINE)
 LOG_BYTES: Final = 64_000_000
 """The size of one file of etcd's log. etcd preallocates each file, and a running member keeps a second file ready."""
 
@@ -37,6 +38,11 @@ class Needs(msgspec.Struct, frozen=True):
     join_bytes: int = 0
 
     @property
+    def keeps_data(self) -> bool:
+        """Whether the member is only restarted."""
+        return not self.wipes and self.load_bytes is None
+
+    @property
     def if_unreachable(self) -> Advice:
         """What to do about a command that fails on a machine."""
         without = "to restore without a machine that is off, name the other members with --member NAME"
@@ -47,14 +53,18 @@ class Needs(msgspec.Struct, frozen=True):
 class MachineReport:
     """The report in the output of a command. `manifest` is None unless the member is a static pod.
 
-    `name` is the member that the machine has, or None if the machine does not say.
+    `name` is the member that the machine has, or None if the machine does not say. `changed_files` are the
+    files that a rebuild edits there.
 
     Raises:
         CtlError: the manifest is not YAML.
     """
 
     def __init__(self, output: str, node: int) -> None:
-        self._values: dict[str, str] = dict(LINE.findall(output))
+        lines: list[tuple[str, str]] = REPORT_LINE.findall(output)
+        self._node = node
+        self._values = dict(lines)
+        self.changed_files = [*dict.fromkeys(value for key, value in lines if key == "changes")]
         self.manifest: Manifest | None = None
         if "manifest" in self._values:
             try:
@@ -78,13 +88,18 @@ class MachineReport:
         if self.name and self.name != name and (needs.wipes or peer_url not in self._urls.split(",")):
             message = f"the commands for {name} reach the machine of {printable(self.name)}"
             raise CtlError("refused", message, hint="correct the commands of this node in the context")
+        if needs.keeps_data and (why := self._values.get("cannot-restart")):
+            hint = Advice("correct its directories", "if its data is lost", Command("rejoin-node", self._node))
+            raise CtlError("refused", f"{name} cannot be restarted: {printable(why)}", hint=hint)
         if needs.load_bytes is not None and (why := self._values.get("cannot-load")):
-            raise CtlError("refused", f"{name} cannot load a snapshot: {printable(why)}", hint="install it on that machine")
+            hint = Advice("correct that on the machine", "to replace the data by hand instead, add --driver manual")
+            raise CtlError("refused", f"{name} cannot load a snapshot: {printable(why)}", hint=hint)
         if needs.wipes and (why := self._values.get("cannot-join")):
-            raise CtlError("refused", f"{name} could not join again: {printable(why)}", hint="remove that option")
+            hint = Advice("to stop, empty and start it by hand", Command("rejoin-node", self._node, driver="manual"))
+            raise CtlError("refused", f"{name} could not join again: {printable(why)}", hint=hint)
         size = needs.load_bytes or needs.join_bytes
         if size and (why := self._values.get("cannot-write")):
-            hint = "create that directory if it is missing, and give it to that user with chown"
+            hint = Advice("create that directory if it is missing, and give it to that user with chown")
             raise CtlError("refused", f"{name} could not start again: {printable(why)}", hint=hint)
         for disk, key, needed in (("data", "free-kib", size), ("log", "wal-free-kib", min(size, 2 * LOG_BYTES))):
             if (free := self._values.get(key, "")).isdecimal() and int(free) * 1024 < needed:

@@ -29,7 +29,7 @@ from raftctl.errors import CtlError
 from raftctl.runbook.drivers.selection import with_driver
 from raftctl.runbook.etcd import membership
 from raftctl.runbook.etcd.driver import KEPT_SNAPSHOT, MemberDriver
-from raftctl.runbook.etcd.machine import Machine, drivers_work, locate, try_drivers
+from raftctl.runbook.etcd.machine import Machine, check_machines, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs
 from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
 from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
@@ -110,7 +110,7 @@ class EtcdRejoin(Runbook):
             message = f"an unfinished run rebuilds {state.name} as node {self.node}, which is {name} in this context"
             hint = f'use the same node numbers as that run: member = "{state.name}" in [{place}.{self.node}]'
             raise CtlError("refused", printable(message), hint=printable(hint))
-        locate(session, state, self.node, self.params.driver, state.place)
+        locate(session, state, self.node, self.params.driver, state.place, wipes=True)
         return msgspec.structs.replace(progress, facts=facts_of(state))
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
@@ -118,6 +118,7 @@ class EtcdRejoin(Runbook):
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node, how = self.node, "with its driver"
+        notes: list[str] = []
         findings = membership.rules_before_removal(session, observed, node, lock_holder)
         state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
@@ -125,9 +126,12 @@ class EtcdRejoin(Runbook):
             state.name, state.old_id, state.peer_url, state.client_url = msgspec.structs.astuple(place)
             state.peer_urls, state.members_before = [*members[node].peer_urls], initial_cluster_of(members.values())
             state.committed = index_of(observed.leader.committed)
-            machine = locate(session, state, node, self.params.driver, place)
+            machine = locate(session, state, node, self.params.driver, place, wipes=True)
             state.needs = _needs(observed, node)
-            findings.append(drivers_work(session, [machine], state.needs))
+            reports = check_machines(session, [machine])
+            findings += drivers_work([machine], reports, state.needs)
+            files = machine.changed_files(reports.get(node))
+            notes = [printable(f"the options for joining are written to {file} on {machine.host}") for file in files]
             how = machine.how_driven
         steps = [
             f"transfer leadership if node {node} leads, and save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}",
@@ -140,7 +144,7 @@ class EtcdRejoin(Runbook):
             "compare the data of all members",
         ]
         what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
-        return Plan(what=what, findings=findings, steps=steps, state=state)
+        return Plan(what=what, findings=findings, steps=steps, notes=notes, state=state)
 
     def steps(self) -> Sequence[Step]:
         node, driver, state = self.node, self.params.driver, self.state

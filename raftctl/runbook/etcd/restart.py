@@ -25,7 +25,7 @@ from raftctl.runbook.builtin.rolling_restart import (
     stopped_node_first,
 )
 from raftctl.runbook.etcd.driver import MemberDriver
-from raftctl.runbook.etcd.machine import EtcdRestartState, Machine, drivers_work, locate, try_drivers
+from raftctl.runbook.etcd.machine import EtcdRestartState, Machine, check_machines, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import Needs
 from raftctl.runbook.framework import Plan, Run
 from raftctl.runbook.state import facts_of, state_of
@@ -62,7 +62,7 @@ class EtcdRestart(RollingRestart):
             state.initial_cluster = initial_cluster_of(session.etcd.listed_members().values())
             state.committed = index_of(observed.leader.committed)
             machines = [locate(session, state, node, self.params.drivers[node], state.members[node]) for node in order]
-            findings.append(drivers_work(session, machines, Needs()))
+            findings += drivers_work(machines, check_machines(session, machines), Needs())
         notes = ["after a failure or Ctrl-C, raftctl starts the stopped member and restarts no other"]
         return self._plan_of(observed, state, findings, notes)
 

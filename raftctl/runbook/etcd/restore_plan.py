@@ -25,7 +25,7 @@ from raftctl.client.parallel import call_all
 from raftctl.cluster.observation import Observation
 from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
-from raftctl.runbook.etcd.machine import CONNECT_S, EtcdState, drivers_work, locate
+from raftctl.runbook.etcd.machine import CONNECT_S, EtcdState, check_machines, drivers_work, locate
 from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs
 from raftctl.runbook.framework import Plan
 from raftctl.runbook.journal import RunFile, read_runs, runs_path
@@ -176,7 +176,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         left_out_stopped(listening(params.given_up)),
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
         _has_space((size + LOG_BYTES) * (len(nodes) + 1) + size),
-        drivers_work(session, machines, Needs(load_bytes=state.load_bytes)),
+        *drivers_work(machines, check_machines(session, machines), Needs(load_bytes=state.load_bytes)),
         finding(
             "no-other-restore", not unfinished, f"unfinished: {listed(unfinished)}", "no other restore", overridable=True
         ),

@@ -23,6 +23,10 @@ if [ "${1:-}" = identify ]; then
   fi
   case ,$urls, in *",${url:-none},"*) is_meant=yes ;; esac
   if [ $is_meant = no ]; then
+    [ -n "$name$urls" ] || {
+      echo "etcd's options on this machine show no name and no URL, so it may not be $meant" >&2
+      exit 1
+    }
     echo "this machine has ${name:-an unknown member}${urls:+ at $urls}, not $meant${url:+ at $url}" >&2
     exit 1
   fi
@@ -54,21 +58,24 @@ nearest() {
   if [ -e "$1" ]; then echo "$1"; else nearest "$(dirname "$1")"; fi
 }
 
+# Reports why the data cannot be moved. A restart does not need that.
+report_fixed() {
+  printf 'raftctl: %s=%s\n' cannot-load "$1" cannot-join "$1"
+}
+
 wal=${wal%/}
 [ "$wal" != "${data%/}/member/wal" ] || wal=
 if [ "$verb" = check ]; then
   for folder in "$data" ${wal:+"$(dirname "$wal")"}; do
     if [ ! -w "$(nearest "$folder")" ]; then
-      echo "$folder cannot be changed by $(id -un)" >&2
-      exit 1
+      report_fixed "$folder cannot be changed by $(id -un)"
     fi
   done
   if [ -n "$wal" ] && mountpoint -q "$wal"; then
-    echo "$wal is a mount point, so it cannot be renamed: use a directory below it for --wal-dir" >&2
-    exit 1
+    report_fixed "$wal is a mount point, so it cannot be renamed: use a directory below it for --wal-dir"
   fi
   for tool in tar flock; do
-    command -v "$tool" > /dev/null || echo "raftctl: cannot-load=there is no $tool"
+    command -v "$tool" > /dev/null || echo "raftctl: cannot-load=there is no $tool: install it"
   done
   df -Pk "$(nearest "$data")" | awk 'NR == 2 { print "raftctl: free-kib=" $(NF - 2) }'
   [ -z "$wal" ] || df -Pk "$(nearest "$wal")" | awk 'NR == 2 { print "raftctl: wal-free-kib=" $(NF - 2) }'

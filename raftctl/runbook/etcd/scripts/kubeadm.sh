@@ -121,8 +121,9 @@ case $1 in
 check)
   need_tools
   need_no_copy
+  echo "raftctl: changes=$MANIFEST"
   if [ ! -e "$exchange" ]; then
-    echo "raftctl: cannot-load=there is no $exchange"
+    echo "raftctl: cannot-load=there is no $exchange: install it"
     df -Pk "$data" 2> /dev/null | awk 'NR == 2 { print "raftctl: free-kib=" $(NF - 2) }'
   elif [ "$data" != "?" ] && [ "$wal" != "?" ]; then
     sh "$exchange" check - "$data" "$wal"

@@ -23,7 +23,7 @@ while [ "$1" != -- ]; do
 done
 shift
 
-if [ -n "${IMAGE:-}" ]; then
+if [ -n "${IMAGE:-}${CONTAINER:-}" ]; then
   manager=docker
 elif [ -n "${UNIT:-}" ]; then
   manager=systemd
