@@ -11,7 +11,7 @@ rest until the survivor is back, and during a restore.
 
 A second cluster begins on the last release, and is upgraded and downgraded. A third one is set up by
 hand, and adopted. The last is Debian's etcd service, which is rebuilt, restarted and restored
-under the same clients and a watcher.
+under the same clients and a watcher, and again with each other layout of its unit.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its
 retries. It marks a pause beyond `PAUSES_MAX_S`, which fails the event only with `--timed`.

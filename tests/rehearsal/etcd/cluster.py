@@ -12,7 +12,9 @@ import httpx
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.etcd.store import EtcdStore
 from tests.rehearsal.etcd.watcher import WATCHED, Watcher
+from tests.rehearsal.hosts import Host
 from tests.rehearsal.programs import wait_until
+from tests.rehearsal.shell import Shell
 from tests.rehearsal.store import retry
 
 EXPECTED_FINDINGS: Final = {"slow-disk", "elections"}
@@ -21,6 +23,11 @@ EXPECTED_FINDINGS: Final = {"slow-disk", "elections"}
 
 class EtcdCluster(Cluster):
     unit = "etcd"
+
+    def __init__(self, operator: Shell, hosts: dict[int, Host]) -> None:
+        super().__init__(operator, hosts)
+        self.is_calm = 'ETCD_ELECTION_TIMEOUT="3000"' in hosts[1].path("/etc/default/etcd").read_text()
+        """Whether the deployment has lengthened the election timeout."""
 
     def store(self) -> EtcdStore:
         trust = ssl.create_default_context(cafile=self.operator.home / "ca.crt")

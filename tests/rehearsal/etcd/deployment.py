@@ -7,6 +7,7 @@ import time
 from typing import Final
 
 from tests.rehearsal.deployment import accept_host_key, install_raftctl
+from tests.rehearsal.etcd.layouts import variables
 from tests.rehearsal.hosts import DATA, Host
 from tests.rehearsal.programs import require, wait_until
 from tests.rehearsal.shell import Shell
@@ -38,7 +39,7 @@ def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> fl
         for name in ("ca.crt", "member.crt", "member.key"):
             shutil.copy(operator.home / name, host.path("/etc/etcd"))
         with host.path("/etc/default/etcd").open("a") as file:
-            file.writelines(f'ETCD_{name}="{value}"\n' for name, value in _options(node, hosts, is_calm=is_calm).items())
+            file.write(variables(options_of(node, hosts, is_calm=is_calm)))
         host.path("/etc/fstab").write_text(f"{DATA} /var/lib/etcd none bind\n")
         host.run(
             "sh", "-c", "mount --all && chown -R etcd: /etc/etcd /var/lib/etcd && systemctl enable --now --no-block etcd"
@@ -57,19 +58,20 @@ def _issue(operator: Shell, name: str, address: str) -> None:
     )
 
 
-def _options(node: int, hosts: dict[int, Host], *, is_calm: bool) -> dict[str, str]:
+def options_of(node: int, hosts: dict[int, Host], *, is_calm: bool) -> dict[str, str]:
+    """Return etcd's options for a member of a cluster of these hosts."""
     url = f"https://{hosts[node].address}"
     tls = {
-        "CERT_FILE": "/etc/etcd/member.crt",
-        "KEY_FILE": "/etc/etcd/member.key",
-        "TRUSTED_CA_FILE": "/etc/etcd/ca.crt",
-        "CLIENT_CERT_AUTH": "true",
+        "cert-file": "/etc/etcd/member.crt",
+        "key-file": "/etc/etcd/member.key",
+        "trusted-ca-file": "/etc/etcd/ca.crt",
+        "client-cert-auth": "true",
     }
     return {
-        "NAME": f"cp{node}",
-        "INITIAL_CLUSTER": ",".join(f"cp{number}=https://{host.address}:2380" for number, host in hosts.items()),
-        **dict.fromkeys(("LISTEN_CLIENT_URLS", "ADVERTISE_CLIENT_URLS"), f"{url}:2379"),
-        **dict.fromkeys(("LISTEN_PEER_URLS", "INITIAL_ADVERTISE_PEER_URLS"), f"{url}:2380"),
-        **{side + name: value for side in ("", "PEER_") for name, value in tls.items()},
-        **({"ELECTION_TIMEOUT": "3000"} if is_calm else {}),
+        "name": f"cp{node}",
+        "initial-cluster": ",".join(f"cp{number}=https://{host.address}:2380" for number, host in hosts.items()),
+        **dict.fromkeys(("listen-client-urls", "advertise-client-urls"), f"{url}:2379"),
+        **dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), f"{url}:2380"),
+        **{side + name: value for side in ("", "peer-") for name, value in tls.items()},
+        **({"election-timeout": "3000"} if is_calm else {}),
     }

@@ -7,15 +7,18 @@ first event. It checks only its own effect, because checks.py runs after every e
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.deployment import deploy_by_hand, deploy_last_release
+from tests.rehearsal.etcd.layouts import LAYOUTS
 from tests.rehearsal.events import (
     copies,
     credentials,
     disks,
     etcd,
+    etcd_layouts,
     machines,
     mistakes,
     offsite,
@@ -39,6 +42,8 @@ ETCD_EVENTS: Final = {
     "etcd-lost-disk": etcd.lost_disk,
     "etcd-restart": etcd.restart,
     "etcd-restore": etcd.restore,
+    "etcd-empty-boot": etcd_layouts.reboot_while_empty,
+    **{f"etcd-{name}": partial(etcd_layouts.operate, name) for name in LAYOUTS},
 }
 """These events share a cluster of etcd, and run last."""
 EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {

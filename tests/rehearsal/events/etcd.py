@@ -16,7 +16,6 @@ from tests.rehearsal.programs import require, wait_until
 NODE: Final = 1
 """The member that the guide rebuilds."""
 REVISION_BUMP: Final = 1_000_000_000
-DURING_RESTORE: Final = f"{WATCHED}-restore/"
 
 
 def wrong_host(cluster: EtcdCluster) -> str:
@@ -35,7 +34,7 @@ def healthy_leader(cluster: EtcdCluster) -> str:
     before = cluster.status(NODE)
     if before["leader"] != before["member_id"]:
         cluster.operator.type(f"raftctl trigger transfer-leader --to {NODE} --yes")
-    _rebuild(cluster, before["member_id"])
+    rebuild(cluster, before["member_id"])
     require(any(cluster.hosts[NODE].path("/var/lib/etcd/default").glob("retired-*")), "the old data was not retired")
     return "rebuilt the leader"
 
@@ -47,11 +46,11 @@ def lost_disk(cluster: EtcdCluster) -> str:
     host.replace_volume()
     host.boot()
     cluster.operator.type_on(host, "sudo chown etcd: /var/lib/etcd")
-    _rebuild(cluster, before["member_id"])
+    rebuild(cluster, before["member_id"])
     return "rebuilt a dead member"
 
 
-def _rebuild(cluster: EtcdCluster, old_id: str) -> None:
+def rebuild(cluster: EtcdCluster, old_id: str) -> None:
     cluster.expect_restart(NODE)
     _type(cluster, "Rebuild a member")
     require(cluster.status(NODE)["member_id"] != old_id, f"node {NODE} runs under its old id")
@@ -72,9 +71,11 @@ def restore(cluster: EtcdCluster) -> str:
     """
     store, lists, is_over = cluster.store(), cluster.watcher.lists, threading.Event()
     revisions: dict[str, int] = {}
+    began_at, _ = store.revisions(WATCHED)
+    prefix = f"{WATCHED}-restore-{began_at}/"
 
     def write() -> None:
-        for key in (f"{DURING_RESTORE}{number}" for number in itertools.count()):
+        for key in (f"{prefix}{number}" for number in itertools.count()):
             revisions[key] = cluster.clients.timed(lambda key=key: store.write({key: b"x"}))
             if is_over.wait(THINK_TIME_S):
                 return
@@ -94,8 +95,8 @@ def restore(cluster: EtcdCluster) -> str:
         writer.result()
     order = list(revisions.values())
     require(order == sorted(order), "the writer saw the revision go back")
-    kept = {key for key, revision in revisions.items() if revision > REVISION_BUMP}
-    require(kept and kept == store.revisions(DURING_RESTORE)[1].keys(), "the keys are not those of the new cluster's writes")
+    kept = {key for key, revision in revisions.items() if revision > began_at + REVISION_BUMP}
+    require(kept and kept == store.revisions(prefix)[1].keys(), "the keys are not those of the new cluster's writes")
     wait_until(lambda: cluster.watcher.lists > lists or cluster.watcher.failure, "the watcher has listed the keys again")
     return "the watcher listed again"
 
