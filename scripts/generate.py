@@ -13,11 +13,13 @@ from pathlib import Path
 from raftctl.commands.completion_scripts import FILES, script
 from scripts import (
     generate_alarms_and_rules,
+    generate_chart,
     generate_configuration,
     generate_console,
     generate_http_api,
     generate_limits,
     generate_man_pages,
+    generate_manifests,
     generate_metrics,
     generate_performance,
     generate_programs,
@@ -37,6 +39,8 @@ def generated() -> dict[Path, str]:
         generate_http_api.PAGE: generate_http_api.page(),
         generate_metrics.PAGE: generate_metrics.page(),
         **generate_man_pages.pages(),
+        **generate_chart.pages(),
+        **generate_manifests.pages(),
     }
 
 

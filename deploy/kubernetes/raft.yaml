@@ -1,4 +1,12 @@
-# Three nodes with TLS, one volume each. docs/kubernetes.md makes the secret `raft`, and operates them.
+# Generated from deploy/helm/raft (367e164831c4). docs/kubernetes.md says how to use your copy.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: raft}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: raft}}
+---
+# Pods of an earlier version read this file when they restart. So other settings belong in SETTINGS below.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: raft}
@@ -19,12 +27,6 @@ data:
     ca = "/etc/raft/secret/ca.crt"
     [security]
     tokens = "/etc/raft/secret/tokens"
-  # Remove this once the cluster is formed: with it, pods that have all lost their volumes form an empty cluster.
-  bootstrap.toml: |
-    [bootstrap.members]
-    1 = { management = "https://raft-0.raft:9101", raft = "raft-0.raft:9201" }
-    2 = { management = "https://raft-1.raft:9101", raft = "raft-1.raft:9201" }
-    3 = { management = "https://raft-2.raft:9101", raft = "raft-2.raft:9201" }
 ---
 # Names for the nodes, which find each other before they are ready.
 apiVersion: v1
@@ -38,12 +40,14 @@ spec:
     - {name: management, port: 9101}
     - {name: raft, port: 9201}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: raft}
+# The address for applications, which leads only to ready pods.
+apiVersion: v1
+kind: Service
+metadata: {name: raft-client, labels: {app: raft-client}}
 spec:
-  maxUnavailable: 1
-  selector: {matchLabels: {app: raft}}
+  selector: {app: raft}
+  ports:
+    - {name: management, port: 9101}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -51,13 +55,16 @@ metadata: {name: raft, labels: {app: raft}}
 spec:
   serviceName: raft
   replicas: 3  # keep equal to the number of members: applying a smaller number deletes their pods
-  podManagementPolicy: Parallel  # a new cluster forms when its first members run
+  podManagementPolicy: Parallel  # no pod is ready before a majority runs
+  minReadySeconds: 10  # a pod that fails soon after its start halts a rollout
+  updateStrategy: {type: RollingUpdate}
   selector: {matchLabels: {app: raft}}
   template:
     metadata: {labels: {app: raft}}
     spec:
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -72,32 +79,41 @@ spec:
               podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: raft}}}
       containers:
         - name: node
-          image: raft-engine  # in your registry, with a tag for each version
+          image: raft-engine
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           command: [/bin/sh, -c]
           args:
             - |
               ordinal="${HOSTNAME##*-}"
               sed "s/@ID@/$((ordinal + 1))/; s/@ORDINAL@/$ordinal/" /etc/raft/template/node.toml > /run/raft/node.toml
-              if [ -e /etc/raft/template/bootstrap.toml ]; then cat /etc/raft/template/bootstrap.toml >> /run/raft/node.toml; fi
+              printf '\n%s\n' "$SETTINGS" >> /run/raft/node.toml
+              trap exit TERM
+              if [ -e /run/raft/hold ]; then echo "The node is held until you delete /run/raft/hold."; fi
+              while [ -e /run/raft/hold ]; do sleep 1; done
               exec raft-engine serve --exit-on-failure --log-format json --config /run/raft/node.toml
           env:
+            - name: SETTINGS  # the end of node.toml
+              value: |
+                [kv]
+                forward_writes = true
             - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}  # an image before 0.5.0 would refuse the flag
             - {name: RAFT_ENGINE_STAY_ON_FULL_DISK, value: "1"}
             - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only
           ports:
             - {name: management, containerPort: 9101}
             - {name: raft, containerPort: 9201}
-          # Without a quorum no node is ready, and a restart does not help: /readyz is no liveness probe.
-          startupProbe: {httpGet: {path: /livez, port: management, scheme: HTTPS}, failureThreshold: 120, periodSeconds: 5}
+          # A node may be held for an hour. Without a quorum no node is ready, so /readyz is no liveness probe.
+          startupProbe: {httpGet: {path: /livez, port: management, scheme: HTTPS}, failureThreshold: 720, periodSeconds: 5}
           livenessProbe: {httpGet: {path: /livez, port: management, scheme: HTTPS}, periodSeconds: 10, timeoutSeconds: 5}
           readinessProbe: {httpGet: {path: /readyz, port: management, scheme: HTTPS}, periodSeconds: 5}
           resources:
-            requests: {cpu: 500m, memory: 256Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            requests:
+              cpu: 500m
+              memory: 256Mi
           volumeMounts:
             - {name: data, mountPath: /var/lib/raft}
             - {name: template, mountPath: /etc/raft/template, readOnly: true}

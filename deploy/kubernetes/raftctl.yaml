@@ -1,4 +1,5 @@
-# A pod in which raftctl reaches the nodes of raft.yaml. docs/kubernetes.md makes its secret `raftctl`.
+# Generated from deploy/helm/raft (9e94fe7fb87c). docs/kubernetes.md says how to use your copy.
+# A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: raftctl, labels: {app: raftctl}}
@@ -16,12 +17,17 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: raftctl
-          image: raft-engine  # as in raft.yaml
+          image: raft-engine
           imagePullPolicy: IfNotPresent
-          command: [sleep, infinity]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          command: ["sleep", "infinity"]
           workingDir: /operator
           env:
             - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
@@ -30,10 +36,6 @@ spec:
             - {name: RAFTCTL_STATE, value: /operator/state}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: secret, mountPath: /etc/raftctl, readOnly: true}
             - {name: work, mountPath: /operator}

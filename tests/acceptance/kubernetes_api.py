@@ -1,4 +1,4 @@
-"""A real API server of Kubernetes, with its controllers."""
+"""A real API server of Kubernetes."""
 
 from __future__ import annotations
 
@@ -10,13 +10,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.acceptance.cluster import ROOT, wait_until
-from tests.acceptance.kubernetes_page import commands_of
+from tests.acceptance.cluster import wait_until
 from tests.certificates import Authority
 from tests.ports import free_ports
-
-CONTROLLERS = "statefulset,deployment,replicaset,serviceaccount,pvc-protection"
-NEED_A_KUBELET = ("kubectl exec", "kubectl rollout status", "raftctl backup")
 
 
 class Kubernetes:
@@ -29,20 +25,6 @@ class Kubernetes:
             "HOME": str(directory),
             "KUBECONFIG": str(directory / "kubeconfig"),
         }
-        (directory / "deploy").symlink_to(ROOT / "deploy")
-
-    def start(self) -> None:
-        clients, peers = (f"127.0.0.1:{port}" for port in free_ports(2))
-        self._launch(
-            f"etcd --listen-client-urls=http://{clients} --advertise-client-urls=http://{clients} "
-            f"--listen-peer-urls=http://{peers}"
-        )
-        self.start_api_server(f"--etcd-servers=http://{clients}")
-        self._launch(
-            f"kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false --controllers={CONTROLLERS}"
-        )
-        self.must("kubectl create namespace data")
-        self.must("kubectl label namespace data pod-security.kubernetes.io/{enforce,warn}=restricted")
 
     def start_api_server(self, store: str) -> None:
         """`store`: its options for etcd."""
@@ -100,21 +82,3 @@ class Kubernetes:
         done = self.run(line)
         assert (done.returncode, "Warning" in done.stderr) == (0, False), f"{line}\n{done.stderr}"
         return done.stdout
-
-    def follow(self, heading: str) -> None:
-        for line in commands_of(heading):
-            if not line.startswith(NEED_A_KUBELET):
-                self.must(line)
-
-    def data_of(self, what: str) -> dict[str, str]:
-        return json.loads(self.must(f"kubectl get {what} -o json"))["data"]
-
-    def until_all_exist(self, *, none_of: frozenset[str] = frozenset()) -> dict[str, str]:
-        """Return the ids of the pods and claims by name, once there are four and three."""
-
-        def found() -> dict[str, str] | None:
-            items = json.loads(self.must("sleep 0.2; kubectl get pods,pvc -o json"))["items"]
-            ids = {item["metadata"]["name"]: item["metadata"]["uid"] for item in items}
-            return ids if len(ids) == 7 and none_of.isdisjoint(ids.values()) else None
-
-        return wait_until(found, "the pods and their claims exist")

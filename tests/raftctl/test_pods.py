@@ -11,6 +11,7 @@ from raftctl.cluster import pods
 from raftctl.cluster.pods import Pod, pod_at
 from tests.raftctl.fake_cluster import REFUSED, FakeCluster
 from tests.raftctl.reports import entry, report
+from tests.samples import sections
 
 pytestmark = pytest.mark.usefixtures("clock")
 FOR_MACHINES = re.compile(r"systemctl|ssh |firewall|replace-node|recover plan|rolling-restart|SIGHUP|its machine|disaster")
@@ -157,3 +158,9 @@ def test_a_certificate_is_renewed_outside_the_pods(advice, cluster):
     text = advice()
     assert "on your computer: raftctl cert renew node-3" in text
     assert pods.CREDENTIALS in text
+
+
+def test_the_guide_has_every_section_that_advice_names():
+    named = [found for value in vars(pods).values() for found in re.findall(r'^"(.+)" in docs/kubernetes.md$', str(value))]
+    assert named
+    assert set(named) <= sections("kubernetes.md").keys()

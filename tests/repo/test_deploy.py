@@ -9,12 +9,12 @@ import subprocess
 import tomllib
 from pathlib import Path
 
-import kubernetes_validate
 import pytest
 import yaml
 
 from raft_engine.node_config import load_node_config
 from scripts.generate_metrics import example
+from tests.samples import commands, sections
 
 ROOT = Path(__file__).resolve().parents[2]
 SYSTEMD = ROOT / "deploy" / "systemd"
@@ -193,12 +193,6 @@ def test_every_alert_is_documented():
     assert {rule["alert"] for group in groups for rule in group["rules"]} == set(documented)
 
 
-@pytest.mark.parametrize("file", ["raft.yaml", "raftctl.yaml", "optional/doctor-fix.yaml"])
-def test_kubernetes_takes_the_manifests(file):
-    for document in yaml.safe_load_all((ROOT / "deploy/kubernetes" / file).read_text()):
-        kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
-
-
 def test_the_containers_have_valid_settings_in_files():
     """Compose refuses `content:` for a read-only service, but only when it creates the container."""
     for name, config in yaml.safe_load(COMPOSE.read_text())["configs"].items():
@@ -253,9 +247,15 @@ def test_the_manual_is_well_formed(page):
     assert shown.stdout.count("Example:" if page == "raftctl.1" else "node.toml") > 2
 
 
-def test_each_kubernetes_procedure_stands_alone_and_rolls_out_only_on_a_healthy_cluster():
-    page = (ROOT / "docs/kubernetes.md").read_text()
-    assert re.findall(r"^\$ (?!kubectl |raftctl ).*|\$\{?\w+", page, re.MULTILINE) == []
-    after_the_set_up = page.partition("## Run raftctl")[2]
-    checks = re.findall(r"(.*)kubectl (?:rollout restart|set image|apply -f deploy/kubernetes\s)", after_the_set_up)
-    assert set(checks) == {"$ kubectl exec deploy/raftctl -- raftctl health --wait && "}
+def test_no_kubernetes_command_can_overwrite_a_backup():
+    lines = re.findall(r"^\$ (.*backup.*)", (ROOT / "docs/kubernetes.md").read_text(), re.MULTILINE)
+    on_the_computer = [re.sub(r"sh -c '.*'", "", line) for line in lines]
+    writing = [line for line in on_the_computer if " > " in line]
+    assert writing
+    assert [line for line in writing if not line.startswith("(set -C; ")] == []
+
+
+def test_the_manifests_are_applied_again_only_to_a_healthy_cluster_and_with_its_size():
+    *_, size, apply, _status = commands(sections("kubernetes.md")["Upgrade without Helm"])
+    assert "{.spec.replicas}" in size
+    assert apply.endswith("raftctl health --wait && kubectl apply -f deploy/kubernetes")

@@ -1,4 +1,5 @@
-# Lets the cluster of raft.yaml heal itself: see docs/rejoin.md. It uses the secret of raftctl.yaml.
+# Generated from deploy/helm/raft (b244e650f146). docs/kubernetes.md says how to use your copy.
+# Lets the cluster heal itself: see docs/rejoin.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: raft-doctor-fix, labels: {app: raft-doctor-fix}}
@@ -23,26 +24,30 @@ spec:
             runAsUser: 10001
             runAsGroup: 10001
             fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: raftctl
-              image: raft-engine  # as in raft.yaml
+              image: raft-engine
               imagePullPolicy: IfNotPresent
-              command: [raftctl, doctor, --fix, --yes, --confirm, orders]  # the name of the cluster
-              env:
-                - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
-                - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
-                - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
-                - {name: RAFTCTL_STATE, value: /tmp/state}
-              resources:
-                requests: {cpu: 10m, memory: 64Mi}
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities: {drop: [ALL]}
+              command: ["raftctl", "doctor", "--fix", "--yes", "--confirm", "orders"]
+              workingDir: /operator
+              env:
+                - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
+                - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
+                - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
+                - {name: RAFTCTL_STATE, value: /operator/state}
+              resources:
+                requests: {cpu: 10m, memory: 64Mi}
               volumeMounts:
                 - {name: secret, mountPath: /etc/raftctl, readOnly: true}
+                - {name: work, mountPath: /operator}
                 - {name: tmp, mountPath: /tmp}
           volumes:
             - {name: secret, secret: {secretName: raftctl, defaultMode: 0440}}
+            - {name: work, emptyDir: {}}
             - {name: tmp, emptyDir: {}}

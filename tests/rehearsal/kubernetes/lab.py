@@ -67,13 +67,6 @@ class Lab:
 
         wait_until(are_running, f"the pods {', '.join(pods)} run", pause_s=1)
 
-    def wait_until_reachable(self, *pods: str) -> None:
-        """Wait until raftctl's pod can connect to these nodes. For up to 30 s, the name of a new pod has the old address."""
-        self.wait_until_running(*pods)
-        for pod in pods:
-            connect = f"timeout 3 bash -c ': </dev/tcp/{pod}.raft/9101' 2>/dev/null"
-            self._kubectl("exec", "deploy/raftctl", "--", "sh", "-c", f"until {connect}; do sleep 1; done")
-
     def load_images(self, *loaded: images.Image) -> None:
         for worker in filter(Machine.is_on, self.workers.values()):
             for image in loaded:

@@ -9,11 +9,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from tests.rehearsal.kubernetes.events import machines, manifests
+from tests.rehearsal.kubernetes.events import disasters, everyday, machines, manifests, values
 from tests.rehearsal.kubernetes.lab import Lab
 
 EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
-    "manifests": manifests.set_up,
-    "lost-volume": manifests.lost_volume,
+    "install": everyday.install,
+    "main-commands": everyday.main_commands,
+    "pending-pod": everyday.pending_pod,
+    "certificates": everyday.certificates,
+    "size": values.size,
+    "upgrade": values.upgrade,
+    "halted-rollout": values.halted_rollout,
+    "lost-volume": disasters.lost_volume,
     "power-off": machines.power_off,
+    "reinstall": values.reinstall,
+    "restore": disasters.restore,
+    "lost-majority": disasters.lost_majority,
+    "helm-template": manifests.helm_template,
+    "manifests": manifests.set_up,
+    "last-release": manifests.last_release,
 }

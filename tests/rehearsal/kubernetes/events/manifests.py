@@ -1,24 +1,102 @@
-"""A cluster from the plain manifests."""
+"""Clusters that Helm does not manage."""
 
 from __future__ import annotations
 
-from tests.rehearsal.kubernetes.lab import Lab, shown
-from tests.rehearsal.programs import require
+import re
+from pathlib import Path
+
+from raft_engine import __version__
+from tests.rehearsal.kubernetes import images
+from tests.rehearsal.kubernetes.events import steps
+from tests.rehearsal.kubernetes.lab import RAFTCTL, Lab, shown
+from tests.rehearsal.programs import require, wait_until
+from tests.rehearsal.wheels import LAST_RELEASE
+from tests.samples import commands
+
+
+def helm_template(lab: Lab) -> str:
+    def apply(values: str) -> None:
+        rendering = (
+            f"helm template raft deploy/helm/raft --no-hooks --set image={images.NEW},cluster=orders {steps.SET_TIMERS}"
+        )
+        lab.operator.type(f"{rendering} {values} | kubectl apply -f -")
+        steps.wait_for_setup(lab)
+
+    lab.reset()
+    apply("--set init=false")
+    steps.require_no_cluster(lab)
+    apply("")
+    steps.require_no_cluster(lab)
+    lab.operator.type("kubectl delete statefulset/raft deploy/raftctl --cascade=foreground && kubectl delete jobs --all")
+    lab.follow("Delete everything")
+    apply("")
+    lab.operator.type("kubectl rollout status statefulset/raft && kubectl rollout status deploy/raftctl")
+    steps.start_writer(lab)
+    before = steps.identity(lab)
+    apply("--set extraNames={kv.example.com}")  # this value runs a new Job
+    require(steps.identity(lab) == before, "the cluster or a secret was replaced")
+    return "applied four times, and formed one cluster"
 
 
 def set_up(lab: Lab) -> str:
     lab.reset()
-    lab.follow("Set up")
-    lab.writer.start("raft-0.raft", "raft-1.raft", "raft-2.raft", ca="certs/ca.crt", token="ann.token")
+    _add_timers(lab.operator.home / "deploy", before="[kv]")
+    lab.follow("Set up without Helm", steps.FIRST_IMAGE)
+    lab.writer.start("raft-client.data.svc", ca="certs/ca.crt", token="ann.token")
+    lab.operator.type("kubectl apply --dry-run=server -f deploy/kubernetes/optional")
     return "three nodes formed a cluster"
 
 
-def lost_volume(lab: Lab) -> str:
-    old = lab.get("pvc data-raft-2")["spec"]["volumeName"]
-    *deletions, rejoin = shown("Rebuild a node")
-    for line in deletions:
+def last_release(lab: Lab) -> str:
+    _set_up_last_release(lab)
+    old_id = steps.statuses(lab)[1]["cluster_id"]
+    _add_timers(lab.operator.home / "deploy", before="[kv]")
+    *applying, rollout = shown("Upgrade without Helm", steps.NEXT_IMAGE)
+    for line in applying:
         lab.operator.type(line)
-    lab.wait_until_reachable("raft-2")
-    lab.operator.type(rejoin)
-    require(lab.get("pvc data-raft-2")["spec"]["volumeName"] != old, "raft-2 still has its old volume")
-    return "node 3 rejoined on an empty volume"
+    lab.operator.type(rollout)
+    lab.operator.type("kubectl rollout status deploy/raftctl")
+    found = {(status["cluster_id"], status["version"]) for status in steps.statuses(lab).values()}
+    require(found == {(old_id, __version__)} and len(steps.pods(lab)) == 4, f"four nodes were not upgraded: {found}")
+    _add_names_of_the_service(lab)
+    return f"upgraded four nodes of {LAST_RELEASE}, with their certificates"
+
+
+def _set_up_last_release(lab: Lab) -> None:
+    """Follow the guide of that release, and add a fourth voter."""
+    lab.reset()
+    _add_timers(lab.operator.home / "released/deploy", before="[tls]")
+    lab.operator.type(f"sed -i 's|image: .*|image: {images.RELEASED}|' released/deploy/kubernetes/*.yaml")
+    guide = (images.RELEASED_TREE / "docs/kubernetes.md").read_text("utf-8")
+    lab.install_raftctl(images.kept(images.RELEASED))
+    try:
+        for line in commands(guide.partition("\n## Set up\n")[2].partition("\n## ")[0]):
+            lab.operator.type(
+                line.replace("deploy/kubernetes", "released/deploy/kubernetes").replace("3=", "4=raft-3.raft 3=")
+            )
+    finally:
+        lab.install_raftctl(images.kept(images.NEW))
+    lab.operator.type("kubectl scale statefulset raft --replicas=4")
+    for line in shown("Add nodes", {"raft-{3,4}": "raft-3"})[1:]:
+        lab.operator.type(line)
+    lab.writer.start(*(f"raft-{pod}.raft" for pod in range(4)), ca="certs/ca.crt", token="ann.token")
+
+
+def _add_names_of_the_service(lab: Lab) -> None:
+    (issue,) = [line for line in shown("Set up without Helm") if line.startswith("raftctl cert node")]
+    lab.operator.type(f"{issue} 4=raft-3.raft --renew")
+    lab.operator.type(shown("Change certificates and tokens")[-1])
+
+    def have_the_name() -> bool:
+        return ["raft-client" in one["tls"]["certificate"]["names"] for one in steps.statuses(lab).values()] == [True] * 4
+
+    wait_until(have_the_name, "all nodes have the new certificates", pause_s=5)
+    lab.operator.type(f"{RAFTCTL} -e https://raft-client:9101 kv put greeting hello")
+
+
+def _add_timers(deploy: Path, *, before: str) -> None:
+    """Add the lab's timers to the operator's `raft.yaml`, before a section of node.toml."""
+    file = deploy / "kubernetes/raft.yaml"
+    lines = ["[raft]", *(f"{key} = {value}" for key, value in steps.TIMERS.items()), before]
+    pattern = rf"^( +){re.escape(before)}$"
+    file.write_text(re.sub(pattern, "\n".join(rf"\1{line}" for line in lines), file.read_text(), flags=re.MULTILINE))

@@ -1,0 +1,94 @@
+"""What the Jobs of the chart share: the values of their release, its objects in Kubernetes, and raftctl."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import ssl
+import subprocess
+from dataclasses import dataclass
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, Final
+
+import httpx
+
+ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+_GROUPS: Final = {"configmaps": "api/v1", "secrets": "api/v1", "statefulsets": "apis/apps/v1"}
+
+
+@dataclass(frozen=True)
+class Release:
+    """The values that the template passes in the variable RELEASE. `settings` is the end of node.toml."""
+
+    name: str
+    cluster: str
+    replicas: int
+    init: bool
+    paused: bool
+    settings: str
+    makes_secrets: bool
+    admin_secret: str
+    cluster_domain: str
+    extra_names: list[str]
+
+    @property
+    def marker(self) -> str:
+        """The ConfigMap that records that the cluster was formed. Helm does not own it, so it outlives the release."""
+        return f"{self.name}-formed"
+
+    def host(self, node_id: int) -> str:
+        return f"{self.name}-{node_id - 1}.{self.name}"
+
+
+def this_release() -> Release:
+    return Release(**json.loads(os.environ["RELEASE"]))
+
+
+class Kubernetes:
+    """The objects of the Job's namespace. Any unexpected reply raises an exception, which fails the Job."""
+
+    def __init__(self) -> None:
+        self.namespace = (ACCOUNT / "namespace").read_text().strip()
+        host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
+        trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+        trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of older clusters lack extensions that Python 3.13 requires
+        self._client = httpx.Client(base_url=httpx.URL(scheme="https", host=host, port=port), verify=trust, timeout=30)
+
+    def get(self, kind: str, name: str) -> dict[str, Any] | None:
+        """Return an object, or None if it does not exist."""
+        reply = self._request("GET", kind, f"/{name}")
+        return None if reply.status_code == HTTPStatus.NOT_FOUND else dict(reply.raise_for_status().json())
+
+    def create(self, kind: str, name: str, app: str, data: dict[str, str]) -> None:
+        """Create a secret or a ConfigMap, unless it exists."""
+        reply = self._request("POST", kind, "", {"metadata": {"name": name, "labels": {"app": app}}, "data": data})
+        if reply.status_code != HTTPStatus.CONFLICT:
+            reply.raise_for_status()
+            print(f"created {kind}/{name}")
+
+    def _request(self, method: str, kind: str, rest: str, body: object = None) -> httpx.Response:
+        token = (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
+        path = f"/{_GROUPS[kind]}/namespaces/{self.namespace}/{kind}{rest}"
+        return self._client.request(method, path, json=body, headers={"Authorization": f"Bearer {token}"})
+
+
+def log_in(secret: dict[str, Any]) -> None:
+    """Give raftctl the CA certificate and the token of a secret."""
+    for key, variable in (("ca.crt", "RAFTCTL_CACERT"), ("token", "RAFTCTL_TOKEN_FILE")):
+        file = Path(key).absolute()
+        file.touch(0o600)
+        file.write_bytes(base64.b64decode(secret["data"][key]))
+        os.environ[variable] = str(file)
+
+
+def succeeds(*command: str) -> bool:
+    """Run a command, whose output goes to the Job's log."""
+    return subprocess.run(command, check=False).returncode == 0
+
+
+def nodes() -> list[dict[str, Any]]:
+    """Return the nodes as `raftctl nodes` reports them. The list is empty if raftctl reaches none."""
+    done = subprocess.run(["raftctl", "nodes", "-o", "json"], capture_output=True, check=False)
+    return list(json.loads(done.stdout)["data"]["nodes"]) if done.stdout else []

@@ -1,0 +1,87 @@
+"""Creates the secrets of a release and forms its cluster, once in the life of that cluster.
+
+The script may be killed at any step, and may run again or twice at a time. It only creates objects, and Kubernetes lets
+only the first creation of a name succeed. Once the marker exists, the script does nothing.
+"""
+
+from __future__ import annotations
+
+import base64
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Final
+
+from release import Kubernetes, Release, log_in, nodes, succeeds, this_release
+
+NODES_MAX: Final = 9
+"""The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
+RETRY_S: Final = 5
+
+
+def set_up(release: Release, kubernetes: Kubernetes) -> None:
+    if kubernetes.get("configmaps", release.marker):
+        print(f"Nothing to do: the ConfigMap {release.marker} records that the cluster was formed.")
+        print("If all volumes are lost, restore a backup. For an empty cluster, run: raftctl init")
+        return
+    if release.makes_secrets:
+        create_secrets(release, kubernetes)
+    if release.init:
+        form(release, kubernetes)
+    kubernetes.create("configmaps", release.marker, release.name, {"cluster": release.cluster})
+
+
+def create_secrets(release: Release, kubernetes: Kubernetes) -> None:
+    """Store all credentials in the CA's secret, and copy the others from there. So all secrets belong to one CA."""
+    name = release.name
+    if kubernetes.get("secrets", f"{name}-ca") is None:
+        taken = [one for one in (name, release.admin_secret) if kubernetes.get("secrets", one)]
+        if taken:
+            sys.exit(f"error: the secret {taken[0]} exists already; name your secrets in the value existingSecrets")
+        kubernetes.create("secrets", f"{name}-ca", name, new_credentials(release, kubernetes.namespace))
+    stored = kubernetes.get("secrets", f"{name}-ca")
+    assert stored is not None
+    files = stored["data"]
+    of_nodes = {key: data for key, data in files.items() if key in {"ca.crt", "tokens"} or key.startswith("node-")}
+    kubernetes.create("secrets", name, name, of_nodes)
+    for secret, owner in ((release.admin_secret, "raftctl"), (f"{name}-client", "app"), (f"{name}-monitor", "prometheus")):
+        kubernetes.create("secrets", secret, name, {"ca.crt": files["ca.crt"], "token": files[f"{owner}.token"]})
+
+
+def new_credentials(release: Release, namespace: str) -> dict[str, str]:
+    """Return the files of a new CA, with its certificates and tokens, in base64."""
+    endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{release.cluster_domain}")
+    shared = [*(f"{release.name}-client{ending}" for ending in endings), *release.extra_names]
+    own = [f"{node}={','.join(release.host(node) + ending for ending in endings)}" for node in range(1, NODES_MAX + 1)]
+    commands = [
+        ["cert", "ca", "--domain", release.cluster],
+        ["cert", "node", *own, *(f"--host={host}" for host in shared)],
+        ["token", "create", "admin", "raftctl"],
+        ["token", "create", "write", "app"],
+        ["token", "create", "monitor", "prometheus"],
+    ]
+    with tempfile.TemporaryDirectory() as directory:
+        for command in commands:
+            subprocess.run(["raftctl", "--quiet", *command], cwd=directory, stdout=subprocess.DEVNULL, check=True)
+        files = [*Path(directory).glob("certs/[!.]*"), *Path(directory).glob("*.token")]
+        return {file.name: base64.b64encode(file.read_bytes()).decode() for file in files}
+
+
+def form(release: Release, kubernetes: Kubernetes) -> None:
+    """Run `raftctl init` until a cluster exists. It forms one only if every node answers and is empty."""
+    members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
+    while kubernetes.get("configmaps", release.marker) is None:
+        if secret := kubernetes.get("secrets", release.admin_secret):
+            log_in(secret)
+            exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
+            if succeeds("raftctl", "init", "--yes", *members) or exists:  # init also completes an interrupted init
+                return
+        else:
+            print(f"waiting for the secret {release.admin_secret}")
+        time.sleep(RETRY_S)
+
+
+if __name__ == "__main__":
+    set_up(this_release(), Kubernetes())

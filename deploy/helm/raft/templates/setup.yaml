@@ -1,0 +1,11 @@
+{{- /* This Job is no hook: with --wait, Helm would run it only once the pods are ready, which they become through it. */}}
+{{- include "raft.job" (dict "top" . "script" "setup" "rules" (include "raft.setupRules" .)) }}
+
+{{- /* The Job may create objects, but never change or delete one. So it cannot replace the CA. */}}
+{{- define "raft.setupRules" -}}
+- {apiGroups: [""], resources: [configmaps], verbs: [create]}
+{{- if not .Values.existingSecrets.nodes }}
+- {apiGroups: [""], resources: [secrets], verbs: [create]}
+- {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ .Release.Name }}, {{ .Release.Name }}-ca]}
+{{- end }}
+{{- end }}

@@ -1,0 +1,74 @@
+"""What several events do or look at."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+
+from tests.rehearsal.kubernetes import images
+from tests.rehearsal.kubernetes.lab import GUIDE, RAFTCTL, Lab
+from tests.rehearsal.programs import require, wait_until
+from tests.samples import sections
+
+FIRST_IMAGE: Final = {"registry.example.com/raft-engine:VERSION": images.NEW}
+NEXT_IMAGE: Final = {"registry.example.com/raft-engine:NEW": "raft-engine:next"}
+TIMERS: Final = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000}
+"""All hosts share a few processors. With the default timers, the start of a pod can cause an election."""
+SET_TIMERS: Final = "--set " + ",".join(f"settings.raft.{key}={value}" for key, value in TIMERS.items())
+UPGRADE: Final = "helm upgrade raft deploy/helm/raft --reset-then-reuse-values"
+
+
+def example(heading: str) -> str:
+    """Return the YAML in a section of the guide."""
+    found = re.search(r"```yaml\n(.*?)```", sections(GUIDE).get(heading, ""), re.DOTALL)
+    require(found, f"{GUIDE} has no YAML in a section {heading!r}")
+    return found[1]
+
+
+def start_writer(lab: Lab) -> None:
+    """Start the writer with what the chart gives an application."""
+    for key in ("ca.crt", "token"):
+        lab.operator.type(f"kubectl get secret raft-client -o json | jq -j '.data[\"{key}\"] | @base64d' > app.{key}")
+    lab.writer.start("raft-client.data.svc", ca="app.ca.crt", token="app.token")
+
+
+def statuses(lab: Lab) -> dict[int, Any]:
+    """Return the status of each node that answers, whatever the cluster's health."""
+    lab.operator.type(f"{RAFTCTL} nodes -o json > nodes.json || true")  # the long reply stays out of the transcript
+    reply = json.loads((lab.operator.home / "nodes.json").read_text() or '{"data": {"nodes": []}}')
+    return {node["node_id"]: node["status"] for node in reply["data"]["nodes"] if node["status"]}
+
+
+def identity(lab: Lab) -> tuple[Any, ...]:
+    """Return the cluster's id and all its secrets."""
+    secrets = [one["data"] for one in lab.get("secrets raft raft-ca raftctl raft-client raft-monitor")["items"]]
+    return statuses(lab)[1]["cluster_id"], secrets
+
+
+def pods(lab: Lab) -> dict[str, str]:
+    """Return the id of each node's pod, by name."""
+    return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in lab.get("pods -l app=raft")["items"]}
+
+
+def require_refusal(lab: Lab, line: str, reason: str) -> None:
+    """Type a command of Helm that the guard must refuse. Helm must print the reason, and leave the StatefulSet alone."""
+    before = lab.get("statefulset raft")["spec"]
+    printed = lab.operator.type(f"{line} 2>&1", code=1)
+    require(reason in printed, f"{line} does not say {reason!r}:\n{printed}")
+    require(lab.get("statefulset raft")["spec"] == before, f"{line} has changed the StatefulSet")
+
+
+def wait_for_setup(lab: Lab) -> None:
+    wait_until(
+        lambda: all(job["status"].get("succeeded") for job in lab.get("jobs -l app=raft-setup")["items"]),
+        "the Job raft-setup has ended",
+        pause_s=2,
+    )
+
+
+def require_no_cluster(lab: Lab) -> None:
+    wait_for_setup(lab)
+    wait_until(lambda: len(statuses(lab)) == 3, "all nodes answer", pause_s=2)
+    states = {status["bootstrap_state"] for status in statuses(lab).values()}
+    require(states == {"blank"}, f"the empty nodes have formed a cluster: {states}")
