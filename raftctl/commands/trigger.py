@@ -66,7 +66,12 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns
         hint = unsupported_options("elect", on_etcd=True)["pre_vote"].hint
         raise CtlError("not_supported", "--no-pre-vote does not work on etcd", hint=hint)
     observe = partial(session.observe_with_leader, full_timeout_for=[node] if node else ())
-    observed = observe()
+    try:
+        observed = observe()
+    except CtlError as error:
+        if error.code == "no_leader":  # the login needs a leader
+            error.add_hint(etcd_election.NO_SUCH_CALL, first=True)
+        raise
     etcd_election.check_leader(session, observed)
     replaces = force or is_interactive(session.settings)
     chosen = node or _candidate(observed, replaces=replaces)

@@ -17,6 +17,7 @@ class Members:
     def __init__(self):
         self.leader = 1
         self.down = set()
+        self.login_error = None
         self.lagging = None
         self.obeys = True
         self.requests = []
@@ -32,6 +33,8 @@ class Members:
         node = int(url.removeprefix("http://m")[0])
         if node in self.down:
             raise CtlError("unreachable", f"{url}: Connection refused")
+        if self.login_error:
+            raise CtlError(self.login_error, f"{url}: the login failed")
         header = encode({1: encode({1: 7, 2: node, 3: 40, 4: 2})})
         if method == "Maintenance/Status":
             applied = 85 if node == self.lagging else 90
@@ -95,6 +98,15 @@ def test_a_refusal_sends_nothing(raftctl, members, how, options, down, rule):
     members.down = down
     assert raftctl(f"trigger elect {options} {how} -o json", code=5).error["rule_ids"] == [rule]
     assert members.requests == []
+
+
+@pytest.mark.parametrize(("login_error", "code"), [("no_leader", 11), ("unauthorized", 12)])
+def test_endpoints_that_are_down_do_not_hide_the_login_at_a_remembered_member(raftctl, members, login_error, code):
+    raftctl("nodes")
+    members.down = {1, 3}
+    members.login_error = login_error
+    raftctl("doctor", code=code)
+    assert ("has no call" in raftctl("trigger elect --force --yes", code=code).err) == (code == 11)
 
 
 def test_a_campaign_is_not_supported(raftctl, members):

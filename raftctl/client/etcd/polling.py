@@ -33,6 +33,7 @@ _REPORTED: Final = (
     *("committed", "applied", "membership", "alarms", "replication", "etcd"),
 )
 """The fields of a node's status that have a meaning on etcd."""
+_OF_LOGIN: Final = frozenset({"no_leader", "unauthorized", "forbidden"})
 _RESTORED_APART: Final = (
     "if the members were restored one by one, each is a cluster of its own: restore all of them from one snapshot"
 )
@@ -126,10 +127,12 @@ class Poller:
         rows += [_foreign(reply, meant, hint) for reply in foreign if reply.url in {*self.endpoints, *absent}]
         rows += [_unlisted(reply) for member, reply in at.items() if member not in numbers]
         places = {host_and_port(url) for member in members for url in member.client_urls}
+        # A remembered member whose login fails says more than an endpoint that is down.
+        without_login = [] if members else [url for url, error in failed.items() if error.code in _OF_LOGIN]
         rows += [
             NodeReport(node_id=None, management=url, error=error)
             for url, error in failed.items()
-            if url in self.endpoints and host_and_port(url) not in places
+            if url in (*self.endpoints, *without_login) and host_and_port(url) not in places
         ]
         rows.sort(key=lambda row: row.node_id or 1 << 32)
         return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=self._learn(members, [one.status for one in own]))
