@@ -410,6 +410,15 @@ class Run:
             self.write("note", step=self._step, message=message)
         self.output.note(f"      {message}")
 
+    def note_retry(self, obstacle: str) -> None:
+        """Note that a request is repeated. Where the steps share one line, the remark passes with its cause."""
+        message = f"{obstacle}; trying again"
+        if self._is_brief and not self.progress.undoing:
+            self.write("note", step=self._step, message=message)
+            self.output.status(f"{self._title}: {message}")
+        else:
+            self.note(message)
+
     def quote(self, line: str) -> None:
         """Show a command that a step runs, or a line of its output."""
         if self._is_brief and not self.progress.undoing:

@@ -23,6 +23,14 @@ def test_a_whole_rejoin_fits_with_its_plan(cluster, screen, node, is_lost):
     assert_fits(left_on_screen(shown.replace("to continue: ", "to continue: demo\n")) + "the next prompt")
 
 
+def test_a_repeated_request_leaves_no_line_behind(cluster, screen, raftctl):
+    cluster.answers("/v1/barrier", problem(421, "not_leader"))
+    code, shown = screen("rejoin-node 3", "demo\n")
+    assert (code, "trying again" in left_on_screen(shown)) == (0, False)
+    [run] = raftctl("runs list -o name").out.split()
+    assert "trying again" in raftctl(f"runs show {run} -o json").out
+
+
 @pytest.mark.parametrize("option", ["-o wide", "-v", "-q"])
 def test_a_terminal_shows_the_whole_receipt_on_request(cluster, screen, option):
     shown = screen(f"rejoin-node 3 {option}", "demo\n")[1]

@@ -97,7 +97,7 @@ def retry_on_leader_change(
                 raise
             if error.message != last_message:
                 last_message = error.message
-                run.note(f"{error.message}; trying again")
+                run.note_retry(error.message)
             if not again():
                 raise
 
