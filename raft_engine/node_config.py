@@ -38,7 +38,7 @@ from raft_engine.management.access import (
 )
 from raft_engine.management.proxies import Network
 from raft_engine.node_exposure import Exposure, exposure_of
-from raft_engine.node_settings import keys_of
+from raft_engine.node_settings import keys_of, table_with
 from raft_engine.storage.directory.misplaced_data import holds_data
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
@@ -450,12 +450,21 @@ def _only(table: Mapping[str, object], where: str, known: list[str]) -> None:
             )
             if inner is not None:
                 raise ConfigError(f"{inner} is in [{key}]; move it above the first [section], and remove that line")
+            _check_not_misplaced(where, key)
             raise ConfigError(f"{where}{key} is not a setting{nearest(key, known)}")
+
+
+def _check_not_misplaced(where: str, key: str) -> None:
+    """Refuse a setting of another table, which is the usual result of appending a line to the file."""
+    if table := table_with(key):
+        raise ConfigError(f"{where}{key} is not a setting; write {key} below a line [{table}]")
 
 
 def _raft(document: Mapping[str, object]) -> Config:
     values = _table(document, "raft")
     usual = msgspec.structs.asdict(Config())
+    for key in values.keys() - usual.keys():
+        _check_not_misplaced("raft.", key)
     return config_from_mapping({key: unquoted(value, type(usual.get(key))) for key, value in values.items()})
 
 

@@ -87,3 +87,9 @@ def keys_of(table: str) -> list[str]:
     prefix = f"{table}." if table else ""
     below = [name.removeprefix(prefix) for name in SETTINGS if name.startswith(prefix)]
     return list(dict.fromkeys(name.partition(".")[0] for name in below))
+
+
+def table_with(key: str) -> str:
+    """Return the only table that has a setting `key`, or "" if there is none or several."""
+    tables = [table for table, _, name in (full.rpartition(".") for full in SETTINGS) if name == key]
+    return tables[0] if len(tables) == 1 else ""

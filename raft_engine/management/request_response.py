@@ -254,8 +254,8 @@ def wants_redirect(query: dict[str, bytes]) -> bool:
     """
     forward = query.get("forward")
     if forward is not None and forward != b"redirect":
-        hint = "use forward=redirect; only a write of keys also accepts forward=proxy"
-        raise malformed(f"forward={printable(forward.decode('latin-1'))} is not redirect", hint)
+        hint = "a write of keys accepts forward=proxy, and every change accepts forward=redirect"
+        raise malformed(f"forward={printable(forward.decode('latin-1'))} is not possible for this request", hint)
     return forward is not None
 
 
