@@ -199,7 +199,11 @@ def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
 def is_for_etcd(ctx: Any) -> bool:
     """Whether help is asked for on an etcd cluster."""
     # Without an invocation, the documentation is being generated, and that describes raft_engine.
-    return isinstance(ctx.find_root().obj, Invocation) and _names_etcd(ctx)
+    if not isinstance(ctx.find_root().obj, Invocation):
+        return False
+    if _path(ctx).partition(" ")[0] == "dev":  # it starts its own nodes, whatever the current context is
+        return False
+    return _names_etcd(ctx)
 
 
 def _names_etcd(ctx: Any) -> bool:

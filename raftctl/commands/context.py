@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -110,7 +110,9 @@ def add(
     flags = session.flags
     settings = session.settings.assuming(None)  # the current context lends nothing to a new one
     _check_endpoints(settings, name)
-    drivers = dict(_parse_driver(text) for text in driver or [])
+    drivers = dict(_parse_driver(text, settings.engine) for text in driver or [])
+    if settings.engine is Engine.ETCD and "http" in drivers.values():
+        session.output.warn("etcd has no driver http, so that choice is ignored", _DRIVER_HINTS[Engine.ETCD])
     connection = _connection_of_etcd(session, settings) if settings.engine is Engine.ETCD else _typed_connection(session)
     entry = msgspec.structs.replace(
         connection,
@@ -234,11 +236,23 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     )
 
 
-def _parse_driver(text: str) -> tuple[int | None, str]:
+_DRIVER_HINTS: Final = {
+    Engine.RAFT: Advice(
+        "write --driver ssh, or 3=http, 3=local or 3=manual for one node",
+        "the command driver is set in the configuration file",
+    ),
+    Engine.ETCD: Advice(
+        "write --driver ssh, local or manual, or 3=manual for the member with that number",
+        "--from-kubeadm chooses the driver kubeadm",
+        "the command driver is set in the configuration file",
+    ),
+}
+
+
+def _parse_driver(text: str, engine: Engine) -> tuple[int | None, str]:
     node_id, equals, word = text.rpartition("=")
     if ((node := id_in(node_id)) is None and equals) or word not in {"http", "ssh", "local", "manual"}:
-        hint = "write --driver ssh, or 3=http, 3=local or 3=manual for one node; the command driver is set in the configuration file"
-        raise usage(f"--driver {text}: not a valid driver", hint)
+        raise usage(f"--driver {text}: not a valid driver", _DRIVER_HINTS[engine])
     return node, word
 
 

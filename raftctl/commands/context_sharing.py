@@ -56,6 +56,9 @@ def export(
     name, entry, source = settings.context_name, settings.context, flags.cert or flags.token_file
     if name is None or entry is None:
         raise usage("no context is in use, so there is none to export", "choose a context with -c NAME")
+    if source is None and settings.engine is Engine.ETCD:
+        hint = Advice("an access file holds no password, so a colleague who logs in with one adds a context instead")
+        raise usage("pass the colleague's client certificate with --cert", hint)
     if source is None:
         make, pack = Command("cert client", NAME, role="operate"), Command("context export", cert=FILE)
         hint = Advice("make a certificate", make, "then export it", pack)

@@ -598,6 +598,9 @@ def _secret_in(path: Path, what: str) -> str:
     try:
         return read_text(path)
     except FileNotFoundError as error:
+        if not path.suffix and path.absolute().parent == Path.cwd():  # a bare word may be the secret itself
+            hint = f"name a file that holds the {what}, not the {what} itself"
+            raise CtlError("config", f"the {what} file is not in the current directory", hint=hint) from None
         raise CtlError("config", f"the {what} file {path} cannot be read: {error.strerror}") from error
 
 

@@ -81,3 +81,13 @@ def test_an_etcd_context_selects_the_help_at_every_width(raftctl, monkeypatch, c
     for line in ("", "--help", "help"):
         assert "purge-log" not in raftctl(line).out
     assert "NAME=PEER-URL" in raftctl("member add --help").out.splitlines()[0]
+
+
+def test_the_local_cluster_has_its_help_beside_a_context_of_etcd(raftctl):
+    raftctl.config.write_text('current-context = "cp"\n[contexts.cp]\nengine = "etcd"\nendpoints = ["127.0.0.1:1"]\n')
+    assert re.search(r"^  up ", raftctl("dev --help").out, re.MULTILINE)
+
+
+def test_an_export_advises_no_certificate_of_our_own_ca(raftctl, tmp_path):
+    raftctl.config.write_text('current-context = "cp"\n[contexts.cp]\nengine = "etcd"\nendpoints = ["127.0.0.1:1"]\n')
+    assert "cert client" not in raftctl(f"context export --to {tmp_path}/out.toml", code=2).err

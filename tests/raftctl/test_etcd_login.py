@@ -182,3 +182,8 @@ def test_a_password_in_the_file_is_not_shown(raftctl, line):
 @given(st.text())
 def test_any_stored_password_is_masked(password):
     assert masked_in_toml(tomlkit.dumps({"user": f"root:{password}"})) == 'user = "root:…"\n'
+
+
+def test_a_password_in_place_of_its_file_is_not_printed(raftctl):
+    done = raftctl("status --engine etcd -e 127.0.0.1:1 --user root --password-file tulip-42", code=3)
+    assert "tulip-42" not in done.out + done.err

@@ -71,3 +71,8 @@ def test_a_context_is_shown_with_the_drivers_in_effect(raftctl):
     assert lines[-4:] == [["1", "m1", "ssh"], ["2", "m2", "command"], ["node", "2:"], ["stop:", "halt", "m2"]]
     first = raftctl("context show cp -o json").data["nodes"]["1"]
     assert (first["driver"], first["member"], first["stop"]) == ("ssh", "m1", None)
+
+
+def test_a_context_of_etcd_warns_of_the_driver_http(raftctl):
+    assert "no driver http" in raftctl("context add cp --engine etcd -e a:1 --driver 3=http").err
+    assert "--from-kubeadm" in raftctl("context add other --engine etcd -e a:1 --driver kubeadm", code=2).err
