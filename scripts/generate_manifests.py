@@ -16,12 +16,16 @@ from typing import Final
 from scripts.generate_chart import CHART
 
 TEMPLATES: Final = {
-    Path("deploy/kubernetes/raft.yaml"): "nodes.yaml",
-    Path("deploy/kubernetes/raftctl.yaml"): "raftctl.yaml",
-    Path("deploy/kubernetes/optional/doctor-fix.yaml"): "repair.yaml",
-    Path("deploy/kubernetes/optional/backup.yaml"): "backup.yaml",
+    Path("deploy/kubernetes/raft.yaml"): ["nodes.yaml"],
+    Path("deploy/kubernetes/raftctl.yaml"): ["raftctl.yaml", "setup.yaml"],
+    Path("deploy/kubernetes/optional/doctor-fix.yaml"): ["repair.yaml"],
+    Path("deploy/kubernetes/optional/backup.yaml"): ["backup.yaml"],
 }
-_VALUES: Final = "image=raft-engine,cluster=orders,repair.enabled=true,backup.enabled=true"
+_VALUES: Final = (
+    "image=raft-engine,cluster=orders,repair.enabled=true,backup.enabled=true,"
+    "existingSecrets.nodes=raft,existingSecrets.raftctl=raftctl"
+)
+_SHARED: Final = ("values.yaml", "templates/_helpers.tpl", "templates/_job.tpl", "files/release.py", "files/setup.py")
 
 
 def pages() -> dict[Path, str]:
@@ -38,12 +42,20 @@ def rendered(path: Path) -> str:
     helm = shutil.which("helm")
     if helm is None:
         raise SystemExit(f"{path} does not match {CHART}; install helm (conda-forge: kubernetes-helm), and run: make fix")
-    command = [helm, "template", "raft", str(CHART), "--set", _VALUES, "--show-only", f"templates/{TEMPLATES[path]}"]
+    command = [helm, "template", "raft", str(CHART), "--set", _VALUES]
+    command += [f"--show-only=templates/{name}" for name in TEMPLATES[path]]
     command.append("--skip-schema-validation")  # the schema is generated too, and may not be written yet
     output = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
     documents = re.split(r"^---\n# Source: .*\n", output, flags=re.MULTILINE)[1:]
-    body = "---\n".join(document.strip() + "\n" for document in documents)
+    body = "---\n".join(_replaceable(document.strip()) + "\n" for document in documents)
     return f"{_heading(path, body)}\n{body}"
+
+
+def _replaceable(document: str) -> str:
+    """Let a Job delete itself when it ends. Otherwise Kubernetes would refuse the manifest with the next image."""
+    if "\nkind: Job\n" not in document:
+        return document
+    return document.replace("\nspec:\n", "\nspec:\n  ttlSecondsAfterFinished: 0\n", 1)
 
 
 def _is_current(path: Path) -> bool:
@@ -54,7 +66,7 @@ def _is_current(path: Path) -> bool:
 
 
 def _heading(path: Path, body: str) -> str:
-    sources = [CHART / "values.yaml", CHART / "templates/_helpers.tpl", CHART / "templates" / TEMPLATES[path]]
+    sources = [*(CHART / name for name in _SHARED), *(CHART / "templates" / name for name in TEMPLATES[path])]
     texts = [_VALUES, body, *(source.read_text("utf-8") for source in sources)]
     checksum = hashlib.sha256("\0".join(texts).encode()).hexdigest()[:12]
     return f"# Generated from {CHART} ({checksum}). docs/kubernetes.md says how to use your copy."

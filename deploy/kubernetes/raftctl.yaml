@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (9e94fe7fb87c). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (c9ee0fbb4afb). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -44,3 +44,253 @@ spec:
         - {name: secret, secret: {secretName: raftctl, defaultMode: 0440}}
         - {name: work, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {"annotations":{},"labels":{"app":"raft-setup"},"name":"raft-setup"}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {"annotations":{},"labels":{"app":"raft-setup"},"name":"raft-setup"}
+data:
+  release.py: |
+    """What the Jobs of the chart share: the values of their release, its objects in Kubernetes, and raftctl."""
+  
+    from __future__ import annotations
+  
+    import base64
+    import json
+    import os
+    import ssl
+    import subprocess
+    from dataclasses import dataclass
+    from http import HTTPStatus
+    from pathlib import Path
+    from typing import Any, Final
+  
+    import httpx
+  
+    ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+    _GROUPS: Final = {"configmaps": "api/v1", "secrets": "api/v1", "statefulsets": "apis/apps/v1"}
+  
+  
+    @dataclass(frozen=True)
+    class Release:
+        """The values that the template passes in the variable RELEASE. `settings` is the end of node.toml."""
+  
+        name: str
+        cluster: str
+        replicas: int
+        init: bool
+        paused: bool
+        settings: str
+        makes_secrets: bool
+        admin_secret: str
+        cluster_domain: str
+        extra_names: list[str]
+  
+        @property
+        def marker(self) -> str:
+            """The ConfigMap that records that the cluster was formed. Helm does not own it, so it outlives the release."""
+            return f"{self.name}-formed"
+  
+        def host(self, node_id: int) -> str:
+            return f"{self.name}-{node_id - 1}.{self.name}"
+  
+  
+    def this_release() -> Release:
+        return Release(**json.loads(os.environ["RELEASE"]))
+  
+  
+    class Kubernetes:
+        """The objects of the Job's namespace. Any unexpected reply raises an exception, which fails the Job."""
+  
+        def __init__(self) -> None:
+            self.namespace = (ACCOUNT / "namespace").read_text().strip()
+            host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
+            trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+            trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the CAs of older clusters lack extensions that Python 3.13 requires
+            self._client = httpx.Client(base_url=httpx.URL(scheme="https", host=host, port=port), verify=trust, timeout=30)
+  
+        def get(self, kind: str, name: str) -> dict[str, Any] | None:
+            """Return an object, or None if it does not exist."""
+            reply = self._request("GET", kind, f"/{name}")
+            return None if reply.status_code == HTTPStatus.NOT_FOUND else dict(reply.raise_for_status().json())
+  
+        def create(self, kind: str, name: str, app: str, data: dict[str, str]) -> None:
+            """Create a secret or a ConfigMap, unless it exists."""
+            reply = self._request("POST", kind, "", {"metadata": {"name": name, "labels": {"app": app}}, "data": data})
+            if reply.status_code != HTTPStatus.CONFLICT:
+                reply.raise_for_status()
+                print(f"created {kind}/{name}")
+  
+        def _request(self, method: str, kind: str, rest: str, body: object = None) -> httpx.Response:
+            token = (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
+            path = f"/{_GROUPS[kind]}/namespaces/{self.namespace}/{kind}{rest}"
+            return self._client.request(method, path, json=body, headers={"Authorization": f"Bearer {token}"})
+  
+  
+    def log_in(secret: dict[str, Any]) -> None:
+        """Give raftctl the CA certificate and the token of a secret."""
+        for key, variable in (("ca.crt", "RAFTCTL_CACERT"), ("token", "RAFTCTL_TOKEN_FILE")):
+            file = Path(key).absolute()
+            file.touch(0o600)
+            file.write_bytes(base64.b64decode(secret["data"][key]))
+            os.environ[variable] = str(file)
+  
+  
+    def succeeds(*command: str) -> bool:
+        """Run a command, whose output goes to the Job's log."""
+        return subprocess.run(command, check=False).returncode == 0
+  
+  
+    def nodes() -> list[dict[str, Any]]:
+        """Return the nodes as `raftctl nodes` reports them. The list is empty if raftctl reaches none."""
+        done = subprocess.run(["raftctl", "nodes", "-o", "json"], capture_output=True, check=False)
+        return list(json.loads(done.stdout)["data"]["nodes"]) if done.stdout else []
+  setup.py: |
+    """Creates the secrets of a release and forms its cluster, once in the life of that cluster.
+  
+    The script may be killed at any step, and may run again or twice at a time. It only creates objects, and Kubernetes lets
+    only the first creation of a name succeed. Once the marker exists, the script does nothing.
+    """
+  
+    from __future__ import annotations
+  
+    import base64
+    import subprocess
+    import sys
+    import tempfile
+    import time
+    from pathlib import Path
+    from typing import Final
+  
+    from release import Kubernetes, Release, log_in, nodes, succeeds, this_release
+  
+    NODES_MAX: Final = 9
+    """The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
+    RETRY_S: Final = 5
+  
+  
+    def set_up(release: Release, kubernetes: Kubernetes) -> None:
+        if kubernetes.get("configmaps", release.marker):
+            print(f"Nothing to do: the ConfigMap {release.marker} records that the cluster was formed.")
+            print("If all volumes are lost, restore a backup. For an empty cluster, run: raftctl init")
+            return
+        if release.makes_secrets:
+            create_secrets(release, kubernetes)
+        if release.init:
+            form(release, kubernetes)
+        kubernetes.create("configmaps", release.marker, release.name, {"cluster": release.cluster})
+  
+  
+    def create_secrets(release: Release, kubernetes: Kubernetes) -> None:
+        """Store all credentials in the CA's secret, and copy the others from there. So all secrets belong to one CA."""
+        name = release.name
+        if kubernetes.get("secrets", f"{name}-ca") is None:
+            taken = [one for one in (name, release.admin_secret) if kubernetes.get("secrets", one)]
+            if taken:
+                sys.exit(f"error: the secret {taken[0]} exists already; name your secrets in the value existingSecrets")
+            kubernetes.create("secrets", f"{name}-ca", name, new_credentials(release, kubernetes.namespace))
+        stored = kubernetes.get("secrets", f"{name}-ca")
+        assert stored is not None
+        files = stored["data"]
+        of_nodes = {key: data for key, data in files.items() if key in {"ca.crt", "tokens"} or key.startswith("node-")}
+        kubernetes.create("secrets", name, name, of_nodes)
+        for secret, owner in ((release.admin_secret, "raftctl"), (f"{name}-client", "app"), (f"{name}-monitor", "prometheus")):
+            kubernetes.create("secrets", secret, name, {"ca.crt": files["ca.crt"], "token": files[f"{owner}.token"]})
+  
+  
+    def new_credentials(release: Release, namespace: str) -> dict[str, str]:
+        """Return the files of a new CA, with its certificates and tokens, in base64."""
+        endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{release.cluster_domain}")
+        shared = [*(f"{release.name}-client{ending}" for ending in endings), *release.extra_names]
+        own = [f"{node}={','.join(release.host(node) + ending for ending in endings)}" for node in range(1, NODES_MAX + 1)]
+        commands = [
+            ["cert", "ca", "--domain", release.cluster],
+            ["cert", "node", *own, *(f"--host={host}" for host in shared)],
+            ["token", "create", "admin", "raftctl"],
+            ["token", "create", "write", "app"],
+            ["token", "create", "monitor", "prometheus"],
+        ]
+        with tempfile.TemporaryDirectory() as directory:
+            for command in commands:
+                subprocess.run(["raftctl", "--quiet", *command], cwd=directory, stdout=subprocess.DEVNULL, check=True)
+            files = [*Path(directory).glob("certs/[!.]*"), *Path(directory).glob("*.token")]
+            return {file.name: base64.b64encode(file.read_bytes()).decode() for file in files}
+  
+  
+    def form(release: Release, kubernetes: Kubernetes) -> None:
+        """Run `raftctl init` until a cluster exists. It forms one only if every node answers and is empty."""
+        members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
+        while kubernetes.get("configmaps", release.marker) is None:
+            if secret := kubernetes.get("secrets", release.admin_secret):
+                log_in(secret)
+                exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
+                if succeeds("raftctl", "init", "--yes", *members) or exists:  # init also completes an interrupted init
+                    return
+            else:
+                print(f"waiting for the secret {release.admin_secret}")
+            time.sleep(RETRY_S)
+  
+  
+    if __name__ == "__main__":
+        set_up(this_release(), Kubernetes())
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {"annotations":{},"labels":{"app":"raft-setup"},"name":"raft-setup"}
+rules:
+  - {apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [raft-formed]}
+  - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [raftctl]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [create]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {"annotations":{},"labels":{"app":"raft-setup"},"name":"raft-setup"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: raft-setup}
+subjects: [{kind: ServiceAccount, name: raft-setup}]
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  labels: {app: raft-setup}
+  name: raft-setup-55644895
+spec:
+  ttlSecondsAfterFinished: 0
+  template:
+    metadata: {labels: {app: raft-setup}}
+    spec:
+      restartPolicy: Never
+      terminationGracePeriodSeconds: 1  # the script may be killed at any step
+      serviceAccountName: raft-setup
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: setup
+          image: raft-engine
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          command: [python, -u, /scripts/setup.py]
+          workingDir: /tmp
+          env:
+            - {name: RELEASE, value: "{\"admin_secret\":\"raftctl\",\"cluster\":\"orders\",\"cluster_domain\":\"cluster.local\",\"extra_names\":[],\"init\":true,\"makes_secrets\":false,\"name\":\"raft\",\"paused\":false,\"replicas\":3,\"settings\":\"\\n[kv]\\nforward_writes = true\"}"}
+            - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
+            - {name: RAFTCTL_STATE, value: /tmp/state}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+          volumeMounts:
+            - {name: scripts, mountPath: /scripts, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: scripts, configMap: {name: raft-setup}}
+        - {name: tmp, emptyDir: {medium: Memory}}  # keys never reach the machine's disk

@@ -27,5 +27,6 @@ EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
     "lost-majority": disasters.lost_majority,
     "helm-template": manifests.helm_template,
     "manifests": manifests.set_up,
+    "released-set-up": manifests.released_set_up,
     "last-release": manifests.last_release,
 }

@@ -47,6 +47,32 @@ def set_up(lab: Lab) -> str:
     return "three nodes formed a cluster"
 
 
+def released_set_up(lab: Lab) -> str:
+    """A script of the last release forms a cluster from these manifests, and no later apply forms a second one."""
+    lab.reset()
+    _add_timers(lab.operator.home / "deploy", before="[kv]")
+    lab.operator.type(f"sed -i 's|image: .*|image: {images.NEW}|' deploy/kubernetes/{{raft,raftctl}}.yaml")
+    for line in _released_commands():
+        lab.operator.type(line)
+    _wait_for_the_job(lab)
+    lab.operator.type("kubectl delete -f deploy/kubernetes/raft.yaml --cascade=foreground && kubectl delete pvc -l app=raft")
+    lab.operator.type("kubectl apply -f deploy/kubernetes")
+    _wait_for_the_job(lab)
+    steps.require_no_cluster(lab)
+    lab.operator.type(f"until {RAFTCTL} init --yes; do sleep 5; done; kubectl rollout status statefulset/raft")
+    lab.writer.start(*(f"raft-{pod}.raft" for pod in range(3)), ca="certs/ca.crt", token="ann.token")
+    return "the commands of that release formed a cluster, and empty volumes formed none"
+
+
+def _released_commands() -> list[str]:
+    guide = (images.RELEASED_TREE / "docs/kubernetes.md").read_text("utf-8")
+    return commands(guide.partition("\n## Set up\n")[2].partition("\n## ")[0])
+
+
+def _wait_for_the_job(lab: Lab) -> None:
+    lab.operator.type("kubectl wait --for=delete job -l app=raft-setup --timeout=4m && kubectl get configmap raft-formed")
+
+
 def last_release(lab: Lab) -> str:
     _set_up_last_release(lab)
     old_id = steps.statuses(lab)[1]["cluster_id"]
@@ -56,6 +82,7 @@ def last_release(lab: Lab) -> str:
         lab.operator.type(line)
     lab.operator.type(rollout)
     lab.operator.type("kubectl rollout status deploy/raftctl")
+    _wait_for_the_job(lab)
     found = {(status["cluster_id"], status["version"]) for status in steps.statuses(lab).values()}
     require(found == {(old_id, __version__)} and len(steps.pods(lab)) == 4, f"four nodes were not upgraded: {found}")
     _add_names_of_the_service(lab)
@@ -67,10 +94,9 @@ def _set_up_last_release(lab: Lab) -> None:
     lab.reset()
     _add_timers(lab.operator.home / "released/deploy", before="[tls]")
     lab.operator.type(f"sed -i 's|image: .*|image: {images.RELEASED}|' released/deploy/kubernetes/*.yaml")
-    guide = (images.RELEASED_TREE / "docs/kubernetes.md").read_text("utf-8")
     lab.install_raftctl(images.kept(images.RELEASED))
     try:
-        for line in commands(guide.partition("\n## Set up\n")[2].partition("\n## ")[0]):
+        for line in _released_commands():
             lab.operator.type(
                 line.replace("deploy/kubernetes", "released/deploy/kubernetes").replace("3=", "4=raft-3.raft 3=")
             )
