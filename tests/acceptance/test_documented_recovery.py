@@ -40,7 +40,8 @@ def on(cluster: LivedIn, node_id: int) -> dict[str, object]:
     """Return what the page's paths are on the machine of a node."""
     node = cluster.machines[node_id]
     logins = {f"ssh 10.0.0.{host} sudo {user}": "" for host in (1, 2) for user in ("-u raft /usr/local/bin/", "")}
-    paths = {"/var/lib/raft": node.data, "/etc/raft/node.toml": node.config, "/var/tmp": node.config.parent}
+    # /var/tmp is replaced first, because the real paths may be below it.
+    paths = {"/var/tmp": node.config.parent, "/var/lib/raft": node.data, "/etc/raft/node.toml": node.config}
     return logins | paths | {"n1.json": f"n{node_id}.json"}
 
 
