@@ -33,6 +33,8 @@ _RATES: Final = {
     "PUT/s over HTTP, 16 connections": "PUT, 16 connections",
     "PUT/s over HTTP, 64 connections": "PUT, 64 connections",
     "PUT/s over HTTP, 256 connections": "PUT, 256 connections",
+    "PUT/s at a follower, 1 connection": "PUT forwarded by a follower, 1 connection",
+    "PUT/s at a follower, 64 connections": "PUT forwarded by a follower, 64 connections",
     "p99 of a PUT at 64 connections": "99th percentile of a PUT, 64 connections",
     "puts/s in atomic batches of 100, 8 outstanding": "puts in atomic batches of 100",
     "linearizable GET/s, 64 connections, on the leader": "linearizable GET on the leader",
