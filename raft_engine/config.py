@@ -213,11 +213,14 @@ def _check_kind(name: str, value: object, kind: type) -> None:
     """
     is_number = isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
     if name in _FRACTIONS:
-        fits, allowed = is_number, "a number"
+        fits = is_number
+        allowed = "a number"
     elif kind is int:
-        fits, allowed = is_number and isinstance(value, int), "a whole number"
+        fits = is_number and isinstance(value, int)
+        allowed = "a whole number"
     else:
-        fits, allowed = isinstance(value, kind), "true or false" if kind is bool else "a string"
+        fits = isinstance(value, kind)
+        allowed = "true or false" if kind is bool else "a string"
     if fits:
         return
     if name in _LEAST:

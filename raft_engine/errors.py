@@ -365,7 +365,8 @@ class StorageFailed(Fatal):
 
     def __init__(self, *args: object, error_name: str | None = None, hint: str = "", may_pass: bool = False) -> None:
         super().__init__(*((f"{args[0]}; hint: {hint}",) if hint else args))
-        self.message, self.hint = str(args[0] if hint else self), hint
+        self.message = str(args[0] if hint else self)
+        self.hint = hint
         self._error_name = error_name
         self.may_pass = may_pass or error_name in _PASSING_IN_SQLITE
 

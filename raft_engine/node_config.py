@@ -193,7 +193,8 @@ def why_not_reached(config: NodeConfig) -> str:
     """Return why clients may not reach this node, or "" if no reason is known. Behind a proxy, the
     settings may still be right.
     """
-    parts, listens_on = urlsplit(config.advertise.management), config.listen_management.rpartition(":")[2]
+    parts = urlsplit(config.advertise.management)
+    listens_on = config.listen_management.rpartition(":")[2]
     usual = "443" if parts.scheme == "https" else "80"
     if parts.port is not None or listens_on == usual:
         return ""
@@ -392,7 +393,8 @@ def _accepted_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Ala
     """
     accepts_plaintext = _optional(table, "security.insecure_allow_plaintext", bool)
     accepts_anyone = _optional(table, "security.insecure_allow_anyone", bool)
-    exposure, management = config.exposure, f"listen.management ({config.listen_management})"
+    exposure = config.exposure
+    management = f"listen.management ({config.listen_management})"
     ports = {management: exposure.plaintext_management, f"listen.raft ({config.listen_raft})": exposure.plaintext_raft}
     alarms: list[Alarm] = []
     if exposed := [port for port, is_plaintext in ports.items() if is_plaintext]:
@@ -516,7 +518,8 @@ def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: Nod
     """Return the data directory. Version 0.1.0 resolved the path relative to the target of a linked
     file, so the data may be there.
     """
-    path, other = setting_path(written, "data_dir", base), setting_path(written, "data_dir", target)
+    path = setting_path(written, "data_dir", base)
+    other = setting_path(written, "data_dir", target)
     if os.path.realpath(path) == os.path.realpath(other) or not holds_data(other, cluster, node_id):
         return path, ()
     if holds_data(path, cluster, node_id):

@@ -48,7 +48,9 @@ class Command:
     cluster_options: Mapping[str, object] = {}
 
     def __init__(self, path: str, *arguments: object, **options: object) -> None:
-        self.path, self.arguments, self.options = path, arguments, options
+        self.path = path
+        self.arguments = arguments
+        self.options = options
 
     def _but(self, **fields: object) -> Self:
         changed = copy.copy(self)
@@ -92,7 +94,8 @@ class Command:
     @property
     def argv(self) -> list[str]:
         """The argument list, beginning with the program."""
-        arguments, options = [str(one) for one in self.arguments], _words(self.options)
+        arguments = [str(one) for one in self.arguments]
+        options = _words(self.options)
         is_ambiguous = any(one.startswith("-") and one != "-" for one in arguments)
         options_first = is_ambiguous or "config" in self.options
         rest = [*options, *["--"] * is_ambiguous, *arguments] if options_first else [*arguments, *options]

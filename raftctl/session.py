@@ -95,7 +95,8 @@ class Session:
     def override_flags(self, **flags: object) -> None:
         """Change options as if they had been typed. Endpoints must be changed before the first use of `client`."""
         self.flags = self.flags.but(**flags)
-        earlier, self.settings = self.settings, Settings(self.flags)
+        earlier = self.settings
+        self.settings = Settings(self.flags)
         if self._assumed is not None and earlier.flags.context == self.flags.context and not self.flags.endpoint:
             self.assume_context(self._assumed)
 
@@ -119,7 +120,8 @@ class Session:
     def switch_context(self, name: str) -> None:
         """Use another context before the first use of `client`, and name it in all advice."""
         self.override_flags(context=name)
-        earlier, self.output = self.output, Output(self.settings)
+        earlier = self.output
+        self.output = Output(self.settings)
         self.output.reports_change, self.output.warnings = earlier.reports_change, earlier.warnings
 
     @property
@@ -232,7 +234,9 @@ class Session:
 
     def pin_context(self, observed: Observation) -> None:
         """Pin the context to a cluster that has replaced the context's cluster, if an endpoint leads to the new cluster."""
-        name, entry, leader = self.settings.context_name, self.settings.context, observed.leader
+        name = self.settings.context_name
+        entry = self.settings.context
+        leader = observed.leader
         if name is None or entry is None or leader is None or not self.settings.endpoints_are_of_context:
             return
         places = {host_and_port(node.management): node.status for node in observed.nodes}

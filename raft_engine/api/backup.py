@@ -110,7 +110,8 @@ class Backup:
             StorageError: The backup is closed.
         """
         pieces = [self._header[offset : offset + count]]
-        begin, end = max(offset, len(self._header)), min(offset + count, self._end_at)
+        begin = max(offset, len(self._header))
+        end = min(offset + count, self._end_at)
         if begin < end:
             piece = self._snapshot.read(begin - len(self._header), end - begin)
             if len(piece) != end - begin:

@@ -139,7 +139,8 @@ class BackupStream:
             end = checksum.end()
             with self._changed:  # together, so that the reader of the last byte learns that the file has ended
                 self._add(end)
-                self.size_bytes, self.sha256 = checksum.size_bytes, checksum.sha256
+                self.size_bytes = checksum.size_bytes
+                self.sha256 = checksum.sha256
         except Exception as error:  # noqa: BLE001 (raised by the next read)
             with self._changed:
                 self._failure = error if isinstance(error, (StorageError, Fatal)) else StorageError(str(error), path=_NAME)

@@ -101,12 +101,14 @@ async def _changes(watch: Watch, key: Callable[[RaftMetrics], object]) -> AsyncI
     """Yield the current metrics, and new metrics whenever `key(metrics)` changes, until the engine stops."""
     # Read the version first. An engine in another thread may change between the two reads, and a
     # version that is newer than the metrics would hide that change.
-    version, metrics = watch.version, watch.current()
+    version = watch.version
+    metrics = watch.current()
     yield metrics
     last = key(metrics)
     while metrics.state is not ServerState.SHUTDOWN:
         await watch.wait_change(version, LONG_S)
-        version, metrics = watch.version, watch.current()
+        version = watch.version
+        metrics = watch.current()
         if key(metrics) != last:
             last = key(metrics)
             yield metrics

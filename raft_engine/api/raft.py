@@ -310,7 +310,8 @@ class Raft(Writes, EngineView):
                 return joined
             seen = joined.effective["log_id"]
             assert isinstance(seen, LogId), seen
-            add_learners, expect = None, Expectation(membership_log_id=seen)
+            add_learners = None
+            expect = Expectation(membership_log_id=seen)
             wait_s = max(0.0, deadline - asyncio.get_running_loop().time())
         outcome = await self._ask(
             lambda ticket: MembershipChangeRequested(

@@ -136,7 +136,8 @@ class Trigger:
             Refused: There is no snapshot, or `strict` is set and the snapshot ends before `upto`.
             StorageFailed: The entries were purged, but a spare file could not be deleted.
         """
-        log, until = self._log(), time.monotonic() + wait_s
+        log = self._log()
+        until = time.monotonic() + wait_s
         before = log.removed_bytes if isinstance(log, SegmentLog) else 0
         outcome = await self._trigger(
             lambda ticket: PurgeLogRequested(ticket, LogIndex(upto), strict, wait_s * 1000, expect), wait_s

@@ -141,7 +141,8 @@ class Writes(Requests):
             return await self.write(data, expect=expect).applied(timeout_s=timeout_s)
         answer: asyncio.Future[Outcome] = loop.create_future()
         ticket = self.submit_write(data, resolve(answer))
-        deadlines, tickets = self._home.deadlines, self._loop.tickets
+        deadlines = self._home.deadlines
+        tickets = self._loop.tickets
         try:
             deadlines.begin(answer, timeout_s)
             outcome = await answer

@@ -105,7 +105,8 @@ def _run(directory: Path, options: argparse.Namespace) -> int:
 def _describe(directory: Path) -> Report:
     state_machine = directory / STATE_MACHINE_DIRECTORY
     state_machine_bytes = sum(size for _, size, _ in fingerprint(state_machine))
-    done, total = 0, bytes_to_verify(directory) + state_machine_bytes
+    done = 0
+    total = bytes_to_verify(directory) + state_machine_bytes
 
     def bar(count: int, _name: str) -> None:
         nonlocal done

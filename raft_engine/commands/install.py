@@ -35,7 +35,8 @@ def run(options: argparse.Namespace) -> int:
     from raft_engine.common.installer.machine import ROOT, InstallError, Request, text_of
     from raft_engine.common.installer.timers import TIMERS
 
-    directory, environment = options.directory.absolute(), sysconfig.get_path("data")
+    directory = options.directory.absolute()
+    environment = sysconfig.get_path("data")
     config = load_node_config(directory / "node.toml")
     paths = {name: directory / name for name in ("node.toml", *(timer.token for timer in TIMERS.values()))}
     named = (config.tls.ca, config.tls.key, config.tls.cert) if config.tls else (None, None, None)

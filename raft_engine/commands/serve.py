@@ -148,7 +148,8 @@ def _warn(*problems: str | None) -> None:
 def _about_ports(config: NodeConfig) -> list[str]:
     """Return one sentence about each port: what a process outside the cluster can do there."""
     exposure = config.exposure
-    raft, management = f"listen.raft ({config.listen_raft})", f"listen.management ({config.listen_management})"
+    raft = f"listen.raft ({config.listen_raft})"
+    management = f"listen.management ({config.listen_management})"
 
     def stranger(is_reached: bool, port: str) -> str:
         return f"without credentials: {'every machine' if is_reached else 'a process of this machine'} that reaches {port}"

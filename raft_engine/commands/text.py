@@ -94,7 +94,8 @@ def _head(report: Report) -> list[str]:
 def _vote(hard_state: Report | None) -> list[str]:
     if hard_state is None:
         return [_row("vote", "-")]
-    vote, recovery = hard_state["vote"], hard_state["recovery"]
+    vote = hard_state["vote"]
+    recovery = hard_state["recovery"]
     given = f"term {vote['term']}" + (f", for node {vote['node_id']}" if vote["node_id"] else "")
     lines = [_row("vote", given + (", the leader of that term" if vote["committed"] else ""))]
     if recovery is not None:
@@ -124,7 +125,8 @@ def _contact(contact: Report | None) -> list[str]:
 
 
 def _segment(segment: Report) -> str:
-    used, size = human_bytes(segment["used_bytes"]), human_bytes(segment["size_bytes"])
+    used = human_bytes(segment["used_bytes"])
+    size = human_bytes(segment["size_bytes"])
     text = f"{segment['file']}  {segment['records']} entries, {used} of {size} used"
     return text if segment["is_whole"] else text + ", the rest is damaged"
 

@@ -133,9 +133,13 @@ def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
     """
     if options.config is not None:
         config = load_node_config(options.config)
-        path, cluster, node_id = config.data_dir, config.cluster, config.node_id
+        path = config.data_dir
+        cluster = config.cluster
+        node_id = config.node_id
     else:
-        path, cluster, node_id = options.directory, "", NodeId(0)
+        path = options.directory
+        cluster = ""
+        node_id = NodeId(0)
     if not path.is_dir():
         raise NoSuchDirectory("there is no such directory", path=str(path))
     if options.config is None:
@@ -144,7 +148,8 @@ def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
             raise NoSuchDirectory(
                 "this is not a data directory, or its identity is lost: check it with raft-engine inspect", path=str(path)
             )
-        cluster, node_id = identity.cluster, identity.node_id
+        cluster = identity.cluster
+        node_id = identity.node_id
     return path, cluster, node_id
 
 

@@ -55,7 +55,8 @@ def path_in_use(chain: Sequence[Certificate], authorities: Sequence[Certificate]
         chain: A certificate, followed by its intermediates in any order.
         authorities: The trusted CAs.
     """
-    path, unused = [chain[0]], list(chain[1:])
+    path = [chain[0]]
+    unused = list(chain[1:])
     while chain[0] not in authorities:
         trusted = _issuer_of(path[-1], authorities, now)
         if trusted is not None:

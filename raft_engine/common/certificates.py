@@ -121,7 +121,8 @@ def _has_signed(issuer: bytes, certificate: bytes) -> bool:
     """Check a signature. The result is cached, because every status request and every scrape needs it."""
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
-    signer, signed = _parsed(issuer), _parsed(certificate)
+    signer = _parsed(issuer)
+    signed = _parsed(certificate)
     try:
         signed.verify_directly_issued_by(signer)
     except InvalidSignature:
@@ -165,14 +166,15 @@ def _parsed(der: bytes) -> x509.Certificate:
 def _described(certificate: x509.Certificate, der: bytes) -> Certificate:
     from cryptography import x509
 
-    hosts, addresses, purposes, is_authority = [], [], [], False
+    hosts = []
+    addresses = []
+    purposes = []
+    is_authority = False
     for extension in certificate.extensions:
         match extension.value:
             case x509.SubjectAlternativeName() as alternatives:
-                hosts, addresses = (
-                    alternatives.get_values_for_type(x509.DNSName),
-                    alternatives.get_values_for_type(x509.IPAddress),
-                )
+                hosts = alternatives.get_values_for_type(x509.DNSName)
+                addresses = alternatives.get_values_for_type(x509.IPAddress)
             case x509.ExtendedKeyUsage() as usages:
                 purposes = [_PURPOSE_NAMES.get(usage.dotted_string, "other") for usage in usages]
             case x509.BasicConstraints() as constraints:

@@ -31,13 +31,18 @@ def seconds(value: str | float) -> float:
         if not 0 <= value < 1e12:
             raise ValueError(f"{value} is not a duration; {DURATION_HINT}")
         return float(value)
-    text, total, at, last = value.strip().lower(), 0.0, 0, float("inf")
+    text = value.strip().lower()
+    total = 0.0
+    at = 0
+    last = float("inf")
     while at < len(text):
         part = _PART.match(text, at)
         unit = _UNITS_S.get(part[2]) if part else None
         if part is None or unit is None or unit >= last or (part[2] == "" and part.span() != (0, len(text))):
             break
-        total, at, last = total + float(part[1]) * unit, part.end(), unit
+        total = total + float(part[1]) * unit
+        at = part.end()
+        last = unit
     if not text or at < len(text):
         raise ValueError(f"{value!r} is not a duration; {DURATION_HINT}")
     return total

@@ -123,7 +123,8 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
             return None
         step = max((number for number, name in enumerate(stage.titles, 1) if name in stage.progress.begun), default=1)
         title = list(stage.titles.values())[step - 1]
-        running, operator = self.left_s(now) > 0, f"{self.operator}@{self.host}"
+        running = self.left_s(now) > 0
+        operator = f"{self.operator}@{self.host}"
         state = "has stopped" if not running else "is being undone" if stage.progress.undoing else "is running"
         return RunSummary(
             id=self.run[:_TEXT_MAX],

@@ -38,7 +38,8 @@ def first_numbers(last_term: int, last_index: int, now_s: float) -> tuple[int, i
         now_s: The current time, in seconds since 1970.
     """
     passed_s = now_s - COUNTED_SINCE
-    term, index = int(passed_s * TERMS_PER_SECOND), int(passed_s * INDEXES_PER_SECOND)
+    term = int(passed_s * TERMS_PER_SECOND)
+    index = int(passed_s * INDEXES_PER_SECOND)
     return (
         term if term > last_term else last_term + TERMS_AHEAD,
         index if index > last_index else last_index + INDEXES_AHEAD,

@@ -106,7 +106,8 @@ class Workers(ThreadPoolExecutor):
 
 async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Do what `asyncio.to_thread` does, in threads that only the engines of this event loop use."""
-    loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+    loop = asyncio.get_running_loop()
+    context = contextvars.copy_context()
     if loop not in _workers:
         _workers[loop] = Workers(THREADS_PER_LOOP, "raft-worker")
         weakref.finalize(loop, _workers[loop].shutdown, wait=False).atexit = False  # a node may stop at the exit

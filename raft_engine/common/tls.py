@@ -408,7 +408,8 @@ def _clock(now: float) -> str:
 
 def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanation:
     """Explain why `other` refuses the certificate of this side."""
-    path, clock = own.path(now) if own.chain else None, _clock(now)
+    path = own.path(now) if own.chain else None
+    clock = _clock(now)
     mine = path.own if path else None
     named = f"the certificate {own.cert}" if own.cert else "this certificate"
     match reason:
@@ -416,10 +417,8 @@ def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanati
             when = f", valid until {utc(path.first_to_end.not_after)}" if path else ""
             if path and path.first_to_end is not mine:
                 when += f", when {path.name_of(path.first_to_end)} expires"
-            detail, hint = (
-                f"{other} refuses {named} as expired{when}; {clock}",
-                "renew it, or correct the clock of that node",
-            )
+            detail = f"{other} refuses {named} as expired{when}; {clock}"
+            hint = "renew it, or correct the clock of that node"
         case "not_yet_valid":  # a client sends the same alert for a name that the certificate lacks
             names = f", for {', '.join(mine.names) or 'no name'}" if mine else ""
             when = f", valid from {utc(path.last_to_begin.not_before)} to {utc(path.first_to_end.not_after)}" if path else ""
@@ -434,7 +433,8 @@ def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanati
             detail = f"{other} refuses {named}, which is not made for clients{has}"
             hint = "create a certificate with clientAuth"
         case _:
-            detail, hint = f"{other} accepts only clients with a certificate", "pass a certificate: --cert FILE --key FILE"
+            detail = f"{other} accepts only clients with a certificate"
+            hint = "pass a certificate: --cert FILE --key FILE"
     return Explanation(reason, detail, hint, is_refusal=True)
 
 

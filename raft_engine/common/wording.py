@@ -23,5 +23,6 @@ def node_list(ids: Iterable[int], one: str = "", several: str = "") -> str:
 
 def voter_sets(configs: Iterable[Iterable[int]], learners: Iterable[int] = ()) -> str:
     """Return `voters 1, 2 and 3 (learners: 4)`, and during a change `voters 1 and 2, changing to 1, 2 and 3`."""
-    voters, others = ", changing to ".join(listed(sorted(config)) for config in configs), sorted(learners)
+    voters = ", changing to ".join(listed(sorted(config)) for config in configs)
+    others = sorted(learners)
     return f"voters {voters or 'none'}" + (f" (learners: {listed(others)})" if others else "")

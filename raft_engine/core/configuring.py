@@ -59,7 +59,8 @@ def take_back(state: RaftState, after: int, out: Outbox) -> None:
 def forget_superseded(state: RaftState, out: Outbox) -> None:
     """Drop the configurations that a newer committed configuration has replaced."""
     while len(state.memberships) > 1 and state.memberships[1].log_id.index <= state.committed:
-        old, new = state.memberships.pop(0).membership, state.memberships[0]
+        old = state.memberships.pop(0).membership
+        new = state.memberships[0]
         if not old.is_empty and not new.membership.is_joint:
             out.report("membership_committed", f"{new.log_id} {new.membership}", facts=_change(old, new))
 

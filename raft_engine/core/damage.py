@@ -44,7 +44,8 @@ def on_damage_changed(state: RaftState, damage: Damage | None, now: Millis, out:
 
 def hand_over_if_damaged(state: RaftState, now: Millis, out: Outbox) -> None:
     """Begin a transfer from a damaged leader to a fitter voter, or record that no such voter is ready."""
-    leader, damage = state.leader, state.damage
+    leader = state.leader
+    damage = state.damage
     if leader is None or damage is None or leader.transfer is not None:
         return
     best = best_successor(state, leader, now)

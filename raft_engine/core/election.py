@@ -341,16 +341,19 @@ def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Ou
     )
     state.leader = leader
     state.read_question = 0
-    me, before = state.me.node_id, state.log.last.node_id
+    me = state.me.node_id
+    before = state.log.last.node_id
     facts: dict[str, object] = {"term": candidate.term, "leader": me, "before": before, "cause": _cause(state, candidate)}
     out.report("leader_elected", f"node {me} leads term {candidate.term}", me, facts=facts)
     sync_targets(state, leader)
     start_round(state, leader, now, out)
     append_as_leader(state, EntryKind.BLANK, [b""], now, out)
-    held, state.handed_over = state.handed_over, None
+    held = state.handed_over
+    state.handed_over = None
     if held is not None and held.writes:
         on_writes_requested(state, held.writes, now, out)
-    waiter, state.elect_waiter = state.elect_waiter, None
+    waiter = state.elect_waiter
+    state.elect_waiter = None
     if waiter is not None:
         effective: dict[str, object] = {"leader": state.me.node_id, "term": state.term}
         out.respond(waiter.ticket, TriggerOutcome(True, True, f"node {state.me.node_id} leads term {state.term}", effective))

@@ -164,7 +164,8 @@ class Engine:
 
     def start(self, now: Millis) -> list[Command]:
         """Return the first commands. Call it once, before any event."""
-        state, out = self.state, self._out
+        state = self.state
+        out = self._out
         configuring.set_peers(state, out)
         participation.end_recovery(state, out)
         snapshotting.on_start(state, now)
@@ -190,7 +191,8 @@ class Engine:
         return self._out.take()
 
     def _on_event(self, event: LocalEvent, now: Millis) -> None:
-        state, out = self.state, self._out
+        state = self.state
+        out = self._out
         if type(event) is LogIoFlushed:
             state.flushed_io = max(state.flushed_io, event.io_id)
         elif type(event) is Applied:
@@ -253,7 +255,8 @@ class Engine:
             self._on_request(event, now)
 
     def _on_request(self, event: Request, now: Millis) -> None:
-        state, out = self.state, self._out
+        state = self.state
+        out = self._out
         # A follower may be behind, so its check of `expect` would prove nothing. The follower
         # answers with the leader's id instead.
         forwards = isinstance(event, MembershipChangeRequested | WriteRequested) and state.leader is None
@@ -289,7 +292,8 @@ class Engine:
             assert_never(event)
 
     def _on_message(self, sender: PeerId, message: Message, now: Millis) -> None:
-        state, out = self.state, self._out
+        state = self.state
+        out = self._out
         if state.excluded and not participation.is_heard(state, sender):
             return
         if type(message) is AppendRequest:
@@ -326,7 +330,8 @@ class Engine:
         """Serve the requests that wait for progress of a target. Mostly there are none, and no rule
         is called.
         """
-        state, out = self.state, self._out
+        state = self.state
+        out = self._out
         leader = state.leader
         if leader is not None:
             if leader.reads or leader.waiting_reads:
@@ -345,7 +350,8 @@ class Engine:
     # -- actions after a durable write -------------------------------------------------------------
 
     def _do(self, action: FlushAction, now: Millis) -> None:
-        state, out = self.state, self._out
+        state = self.state
+        out = self._out
         if type(action) is SendWhenFlushed:
             out.push(SendMessage(action.target, action.message))
         elif type(action) is EntriesFlushed:

@@ -110,7 +110,8 @@ def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
     best = None if transfer.is_named else best_successor(state, leader, now)
     if progress is not None and best is not None and best.fitness < progress.fitness and is_ready(state, best, now):
         # While it caught up, the target has reported that it is drained or damaged.
-        progress, transfer.to = best, best.peer
+        progress = best
+        transfer.to = best.peer
         if state.transfer_waiter is not None:
             state.transfer_waiter.to = best.peer.node_id
     if progress is None:
@@ -173,10 +174,12 @@ def _give_up(
         leader.progress[leader.transfer.to].transfer_failed_at = now
     leader.transfer = None
     out.report("transfer_failed", why, warning=True)
-    waiter, state.transfer_waiter = state.transfer_waiter, None
+    waiter = state.transfer_waiter
+    state.transfer_waiter = None
     if waiter is not None:
         out.respond(waiter.ticket, Refusal(code, why, state.me.node_id, hint=hint, extra=extra or {}))
-    held, leader.held_writes = leader.held_writes, []
+    held = leader.held_writes
+    leader.held_writes = []
     if held:
         on_writes_requested(state, held, now, out)
 

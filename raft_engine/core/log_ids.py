@@ -63,7 +63,8 @@ class LogIdList:
     def between(self, first: int, upto: int) -> list[LogId]:
         """Return the ids from `first` to `upto`, both included, which must exist."""
         if self._first and self._first[-1] <= first and upto <= self.last.index:
-            term, node_id = self._terms[-1], self._nodes[-1]
+            term = self._terms[-1]
+            node_id = self._nodes[-1]
             return [LogId(term, node_id, LogIndex(index)) for index in range(first, upto + 1)]
         return [self.at(index) for index in range(first, upto + 1)]
 

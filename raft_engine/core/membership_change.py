@@ -92,7 +92,8 @@ def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequeste
     change is requested.
     """
     now = state.membership
-    learners, nodes = dict(now.learners), dict(now.nodes)
+    learners = dict(now.learners)
+    nodes = dict(now.nodes)
     for peer, address in event.add_learners.items():
         nodes[peer.node_id] = address
         if not now.is_voter(peer):
@@ -318,7 +319,8 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
             return
     for progress in leader.progress.values():
         if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
-            node_id, incarnation = progress.peer.node_id, Incarnation(progress.replaced_by)
+            node_id = progress.peer.node_id
+            incarnation = Incarnation(progress.replaced_by)
             if membership.learners.get(node_id) != incarnation:
                 _use_permission(leader, node_id)
                 out.report("revert_allowed", f"node {node_id} is re-admitted as incarnation {incarnation[:8]}", node_id)

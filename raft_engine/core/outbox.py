@@ -37,5 +37,6 @@ class Outbox:
 
     def take(self) -> list[Command]:
         """Return the collected commands and clear them."""
-        commands, self.commands = self.commands, []
+        commands = self.commands
+        self.commands = []
         return commands

@@ -80,7 +80,8 @@ def _ask_leader(state: RaftState, now: Millis, out: Outbox, *, again: bool = Fal
         if peer.node_id == state.known_leader:
             if not is_unanswered:
                 state.read_question = state.last_read_id
-            state.read_asked_of, state.read_asked_at = peer.node_id, now
+            state.read_asked_of = peer.node_id
+            state.read_asked_at = now
             out.push(SendMessage(peer, ReadIndexRequest(state.read_question)))
 
 

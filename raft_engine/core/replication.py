@@ -101,7 +101,8 @@ def refuse_write(event: WriteRequested, refusal: Refusal, out: Outbox) -> None:
 
 def refuse_held_writes(state: RaftState, reason: str, out: Outbox) -> None:
     """Refuse the writes held for a transfer when the node stops: they are in no log."""
-    leader, handed_over = state.leader, state.handed_over
+    leader = state.leader
+    handed_over = state.handed_over
     held = [*(leader.held_writes if leader is not None else ()), *(handed_over.writes if handed_over is not None else ())]
     for write in held:
         out.respond(write.ticket, Refusal(RefusalCode.SHUTTING_DOWN, f"{reason}; the write was not accepted"))
@@ -125,7 +126,8 @@ def append_as_leader(state: RaftState, kind: EntryKind, payloads: Sequence[bytes
     """
     leader = state.leader
     assert leader is not None
-    term, node_id = leader.vote.term, leader.vote.node_id
+    term = leader.vote.term
+    node_id = leader.vote.node_id
     first = state.log.last.index + 1
     entries = make_entries(term, node_id, first, kind, payloads)
     last = first + len(entries) - 1
@@ -169,7 +171,8 @@ def _has_holders(leader: LeaderState, own: int, index: int) -> bool:
     """Return whether a majority of the newest voters holds `index`. This is a quick test before the
     whole count, because half of all reports commit nothing.
     """
-    voters, holders = leader.voter_sets[-1], 0
+    voters = leader.voter_sets[-1]
+    holders = 0
     for target in voters:
         if (own if target is None else target.matching) >= index:
             holders += 1
@@ -220,7 +223,9 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
         check = prev.index <= progress.promised
         committed = LogIndex(min(state.committed, upto))
         progress.committed_sent = max(progress.committed_sent, committed)
-        vote, session, round_ = leader.vote, progress.session, leader.round
+        vote = leader.vote
+        session = progress.session
+        round_ = leader.round
         if upto == prev.index:
             request = AppendRequest(vote, session, check, round_, prev, committed)
             out.push(SendMessage(progress.peer, request))

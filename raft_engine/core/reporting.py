@@ -26,7 +26,8 @@ _STATES = {
 
 def metrics(state: RaftState, now: Millis) -> RaftMetrics:
     """Return a consistent snapshot of the metrics as of `now`."""
-    leader, damaged = state.leader, state.why_out_of_service()
+    leader = state.leader
+    damaged = state.why_out_of_service()
     waiting_ms = {} if leader is None else leader.waits.waiting_ms(positions(state, leader), now)
     return RaftMetrics(
         me=state.me,
@@ -133,7 +134,8 @@ def _has_removed_itself(state: RaftState) -> bool:
     Such a node never campaigns, so no voter reports the removal to it. A later node with the same
     id may replay that entry too, but that node has a leader.
     """
-    me, stored = state.me.node_id, state.effective
+    me = state.me.node_id
+    stored = state.effective
     is_own = stored.log_id.node_id == me and stored.log_id.index <= state.committed
     return is_own and not stored.membership.names(me) and state.leader is None and state.known_leader in {None, me}
 

@@ -46,7 +46,9 @@ def _ask_about_entries(state: RaftState, leader: LeaderState, progress: Progress
     progress.asked_at = now
     check = prev.index <= progress.promised
     committed = LogIndex(min(state.committed, prev.index))
-    vote, session, round_ = leader.vote, progress.session, leader.round
+    vote = leader.vote
+    session = progress.session
+    round_ = leader.round
     if progress.mode is Mode.PROBE:  # `prev` precedes the entries in flight, so this request may overtake them
         out.push(SendMessage(progress.peer, AppendRequest(vote, session, check, round_, prev, committed)))
     else:

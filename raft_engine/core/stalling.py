@@ -58,7 +58,8 @@ def ran_ms(state: RaftState, now: Millis) -> Millis:
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Measure the waits for the state machine and the log, and end a stall that is over."""
     if state.applied.index == state.committed or state.applied.index != state.applied_at_tick:
-        state.applied_at_tick, state.apply_waited_ms = state.applied.index, 0.0
+        state.applied_at_tick = state.applied.index
+        state.apply_waited_ms = 0.0
     else:
         state.apply_waited_ms += ran_ms(state, now)
     if state.flushed_io == state.last_io or state.flushed_io != state.flushed_io_at_tick:
@@ -66,7 +67,8 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
             state.log_was_slow_at = now
         if state.flushed_io != state.flushed_io_at_tick:
             state.log_took_ms = state.log_waited_ms
-        state.flushed_io_at_tick, state.log_waited_ms = state.flushed_io, 0.0
+        state.flushed_io_at_tick = state.flushed_io
+        state.log_waited_ms = 0.0
     else:
         state.log_waited_ms += ran_ms(state, now)
         on_waited(state, "the log", state.log_waited_ms, now, out)
@@ -122,7 +124,8 @@ def _probe(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> N
 
 def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: Outbox) -> None:
     """Begin or prolong a stall if the node has waited for `what` long enough."""
-    timeout, me = state.config.stall_timeout_ms, state.me.node_id
+    timeout = state.config.stall_timeout_ms
+    me = state.me.node_id
     if waited_ms < timeout * (0.5 if state.stall else 1.0):
         return
     state.stalled_at = now

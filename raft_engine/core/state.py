@@ -348,7 +348,8 @@ class RaftState:
 
     def election_timeout(self) -> Millis:
         """Return a random timeout in [min, max) (Raft paper 5.2). A damaged node waits longer."""
-        low, high = self.config.election_timeout_min_ms, self.config.election_timeout_max_ms
+        low = self.config.election_timeout_min_ms
+        high = self.config.election_timeout_max_ms
         return low + (high - low) * self.random() + (0 if self.damage is None else high)
 
     def stall_holds_up_entries(self) -> bool:
@@ -363,7 +364,8 @@ class RaftState:
 
     def why_out_of_service(self) -> Refusal | None:
         """Return the refusal of a node that must not answer from its state machine, or None."""
-        damage, leader = self.damage, self.leader
+        damage = self.damage
+        leader = self.leader
         if damage is None or (damage.fitness is Fitness.DAMAGED and leader is not None and leader.has_no_successor):
             return None
         detail = f"node {self.me.node_id} is out of service: {damage.why}"
@@ -392,14 +394,17 @@ class RaftState:
         alone (term 0).
         """
         if expect.term is not None and expect.term != self.term:
-            which, wrong = "term", f"term is {self.term}, not {expect.term}"
+            which = "term"
+            wrong = f"term is {self.term}, not {expect.term}"
         elif expect.leader is not None and expect.leader != self.known_leader:
-            which, wrong = "leader", f"leader is {self.known_leader or 'unknown'}, not {expect.leader}"
+            which = "leader"
+            wrong = f"leader is {self.known_leader or 'unknown'}, not {expect.leader}"
         elif expect.membership_log_id is not None and expect.membership_log_id != self.effective.log_id:
             which = "membership_log_id"
             wrong = f"membership was set by {self.effective.log_id}, not {expect.membership_log_id}"
         elif expect.last_log_id is not None and expect.last_log_id != self.log.last:
-            which, wrong = "last_log_id", f"the log ends with {self.log.last}, not {expect.last_log_id}"
+            which = "last_log_id"
+            wrong = f"the log ends with {self.log.last}, not {expect.last_log_id}"
         else:
             return None
         return Refusal(

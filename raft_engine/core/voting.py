@@ -140,7 +140,8 @@ def forward_held_writes(state: RaftState, out: Outbox) -> None:
 
     A node that the configuration no longer names does not learn of the new leader.
     """
-    handed_over, state.handed_over = state.handed_over, None
+    handed_over = state.handed_over
+    state.handed_over = None
     if handed_over is None:
         return
     refusal = state.refuse_not_leader()
@@ -160,7 +161,8 @@ def fail_reads(state: RaftState, out: Outbox) -> None:
 
 def drop_candidacy(state: RaftState, code: RefusalCode, why: str, out: Outbox) -> None:
     """End a running election without a win, and answer the caller that requested it."""
-    candidate, state.candidate = state.candidate, None
+    candidate = state.candidate
+    state.candidate = None
     waiter = state.elect_waiter
     if candidate is not None and waiter is not None:
         state.elect_waiter = None

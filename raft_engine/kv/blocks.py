@@ -65,6 +65,7 @@ def pack_blocks(rows: Iterable[Row]) -> Iterator[Block]:
         size += ROW_BYTES + len(row[0]) + len(row[1])
         if size >= BLOCK_BYTES or len(packed) == BLOCK_ROWS_MAX:
             yield Block(framed((KEYS_TAG, packed)), len(packed), row[0])
-            packed, size = [], 0
+            packed = []
+            size = 0
     if packed:
         yield Block(framed((KEYS_TAG, packed)), len(packed), packed[-1][0])

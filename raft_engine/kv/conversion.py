@@ -84,7 +84,8 @@ class Converter:
             elif time.monotonic() >= self._not_before.get(database.path, 0.0):
                 require_space(self._files, database.path.parent, database.used_bytes())
                 self._not_before = {database.path: time.monotonic() + RETRY_S}
-                self._attempt, self.obstacle = _Attempt(database, self._files), ""
+                self._attempt = _Attempt(database, self._files)
+                self.obstacle = ""
         except (RaftError, OSError, *ERRORS) as error:
             if isinstance(error, Damaged):
                 self._damage.record_error(error)
@@ -96,7 +97,8 @@ class Converter:
 
     def cancel(self) -> None:
         """Cancel the running attempt, if there is one, and remove its file."""
-        attempt, self._attempt = self._attempt, None
+        attempt = self._attempt
+        self._attempt = None
         if attempt is not None:
             attempt.close()
             with suppress(OSError):  # the next start removes the file
@@ -150,7 +152,8 @@ class _Attempt:
             SnapshotDeferred: The disk has become too full.
         """
         self.copied.result()
-        builder, meta = self._builder, self.source.meta
+        builder = self._builder
+        meta = self.source.meta
         try:
             self._catch_up()
             if (builder.key_count, builder.data_bytes) != (meta.key_count, meta.data_bytes):
@@ -188,7 +191,8 @@ class _Attempt:
             self.copied.set_result(None)
 
     def _copy(self) -> None:
-        pacer, unsynced = Pacer(), 0
+        pacer = Pacer()
+        unsynced = 0
         with closing(Reader(self.source)) as reader:
             while self._next_key is not None and not self._is_closed:
                 with reader.transaction() as connection:

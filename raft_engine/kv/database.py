@@ -207,7 +207,8 @@ class Database:
         self.vfs.unregister()
         self.wal.close()
         with self._reading_file:
-            descriptor, self._descriptor = self._descriptor, -1
+            descriptor = self._descriptor
+            self._descriptor = -1
         self._files.close(descriptor)
 
     # --- writing ----------------------------------------------------------------------------------
@@ -235,7 +236,8 @@ class Database:
             StorageFailed, Damaged: The database must not be written again.
         """
         with _translating("writing the state machine", self.path):
-            writer, old = self._writer, self.meta
+            writer = self._writer
+            old = self.meta
             # Beside held frames the file cannot shrink, and SQLite would move pages after their check.
             writer.autovacuum_pages(lambda *_: 0 if self.wal.held.size else vacuum_pages)
             writer.execute("BEGIN IMMEDIATE")

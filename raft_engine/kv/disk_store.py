@@ -286,7 +286,8 @@ class DiskStore(KeyValueStore, SendsFile):
         """Continue from the state in the database."""
         meta = database.meta
         self.last_applied = self._durable = meta.applied
-        self._window_from, self._window_to = meta.window_from, meta.window_to
+        self._window_from = meta.window_from
+        self._window_to = meta.window_to
         self._growth = _growth(meta.key_count)
         self.verifies_absence = meta.format != UNCHECKED_FORMAT
 
@@ -352,7 +353,8 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         with self._gate:
             if are_active or self._is_beyond((LAYER_BYTES + SLOWING_BYTES) // 2):
-                wanted, self._is_urgent = self.last_applied, True
+                wanted = self.last_applied
+                self._is_urgent = True
                 self._changed.notify_all()
                 self._changed.wait_for(lambda: self._durable >= wanted or self._failure is not None, within_s)
 
@@ -377,8 +379,10 @@ class DiskStore(KeyValueStore, SendsFile):
             with self._gate:
                 with suppress(Damaged):
                     self._flush()  # also opens the waiting views
-                replaced, failure = self._now, self._failure
-                self._failure, self._frozen_bytes = None, 0
+                replaced = self._now
+                failure = self._failure
+                self._failure = None
+                self._frozen_bytes = 0
                 self._now = _Now((_Layer(),), replacement, ReadCache())
                 self._continue_from(replacement)
                 self.known_damage.clear()
@@ -536,7 +540,8 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def alarms(self, node_id: NodeId) -> tuple[Alarm, ...]:
         """Return the alarms for a database without page checksums, and for a write-ahead log that cannot shrink."""
-        found, wal = [], self._now.database.wal
+        found = []
+        wal = self._now.database.wal
         unchecked = "the database has no page checksums yet, so damage can hide a key without being detected"
         if new_format() != FORMAT:
             found.append(Alarm("state_unchecked", f"{unchecked}: APSW lacks SQLite's checksum VFS", WHEEL_HINT, node_id))
@@ -547,7 +552,8 @@ class DiskStore(KeyValueStore, SendsFile):
                     "state_unchecked", f"{unchecked}: its conversion is postponed: {self._converter.obstacle}", hint, node_id
                 )
             )
-        held_bytes, held_s = wal.held.size, time.monotonic() - wal.held_since
+        held_bytes = wal.held.size
+        held_s = time.monotonic() - wal.held_since
         if held_bytes > ALARM_BYTES and (held_s > ALARM_BESIDE_VIEWS_S or self._held_by_others_s > ALARM_AFTER_S):
             detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB: a reader has been open for {held_s:.0f} s"
             hint = "stop the reader: a backup, a transfer, or a process such as raft-engine inspect"
@@ -588,7 +594,8 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def set_stalled(self, is_stalled: bool) -> None:
         """Keep reads off the event loop while the node's disk is stalled, before the first of them hangs."""
-        self.is_slow, self._quick_reads = is_stalled, 0
+        self.is_slow = is_stalled
+        self._quick_reads = 0
 
     def is_cached(self, key: bytes) -> bool:
         now = self._now
@@ -701,7 +708,8 @@ class DiskStore(KeyValueStore, SendsFile):
         The comparison reads no values, and so verifies pages but not rows. It can only confirm that
         all of these conditions hold. After any other outcome, every condition is checked by `get`.
         """
-        now, keys = self._now, {operation.key for operation in operations}
+        now = self._now
+        keys = {operation.key for operation in operations}
         waiting = {key for layer in now.layers for key in layer.items.keys() & keys}
         stored: list[Field] = []
         others = []
@@ -745,7 +753,8 @@ class DiskStore(KeyValueStore, SendsFile):
     def intact_view(self) -> tuple[View, LeftOut | None]:
         with suppress(Damaged, StorageFailed):  # after damage, the database has the entries before the entry that failed
             self.flush()
-        path, copy = self._now.database.path, self._directory / f"sending-{secrets.token_hex(4)}{COPY_SUFFIX}"
+        path = self._now.database.path
+        copy = self._directory / f"sending-{secrets.token_hex(4)}{COPY_SUFFIX}"
         try:
             require_space(self._files, self._directory, path.stat().st_size)
             with closing(Pinned(path, verify=False)) as damaged:
@@ -891,7 +900,9 @@ class DiskStore(KeyValueStore, SendsFile):
         """Wait until enough changes are collected. A large store waits longer, as long as many
         changes arrive.
         """
-        begun, layer, periods = time.monotonic(), self._now.layers[0], 1
+        begun = time.monotonic()
+        layer = self._now.layers[0]
+        periods = 1
         while len(self._now.layers) == 1 and not (self._is_urgent or self._is_closed):
             if self._is_full(layer):
                 return
@@ -904,11 +915,13 @@ class DiskStore(KeyValueStore, SendsFile):
                 return
 
     def _commit(self, layer: _Layer) -> None:
-        database, applied = self._now.database, layer.applied
+        database = self._now.database
+        applied = layer.applied
         assert applied is not None, "only frozen layers are written"
         if layer.failure is not None:
             raise layer.failure
-        begun, free_pages = time.monotonic(), database.free_pages
+        begun = time.monotonic()
+        free_pages = database.free_pages
         if self._is_parent_in_place():  # the loss of a whole data directory has its own error and advice
             database.check_in_place()
             self._fit_to_space()
@@ -935,7 +948,8 @@ class DiskStore(KeyValueStore, SendsFile):
             self._changed.notify_all()
 
     def _write_and_checkpoint(self, database: Database, layer: _Layer, applied: LogId, vacuum_pages: int) -> None:
-        begun, has_views = time.monotonic(), bool(self._open_views())
+        begun = time.monotonic()
+        has_views = bool(self._open_views())
         if layer.items or layer.remembered or applied != self._durable:
             database.write(
                 layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages, self._must_hurry

@@ -146,7 +146,8 @@ class HeldDatabase:
         A check that is half done, and is not slowed down much by clients, ends sooner than the receiver's
         check would. So it is worth waiting for. Any other check is left to the receiver.
         """
-        digest, view = self._digest, self.for_digest
+        digest = self._digest
+        view = self.for_digest
         if digest is not None and digest.is_over:
             return True
         self._is_waiting |= view.checks_structure and view.share_read >= _WORTH_WAITING and DEMAND.factor < 1
@@ -173,7 +174,8 @@ class HeldDatabase:
             self.view.close()
             if self._digest is None:
                 self.for_digest.close()
-            copy, self._copy = self._copy, None
+            copy = self._copy
+            self._copy = None
         if copy is not None:
             with suppress(OSError):  # the file has no name, so nothing is left behind
                 free(self.files, copy)

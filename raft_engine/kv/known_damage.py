@@ -39,7 +39,8 @@ class KnownDamage:
             self.count += 1
             is_new = not self.reason or (is_proven and not self.is_proven)
             if is_new:
-                self.reason, self.is_proven = reason, is_proven
+                self.reason = reason
+                self.is_proven = is_proven
         if is_new:
             self._notify()
 
@@ -66,7 +67,8 @@ class KnownDamage:
         with self._lock:
             is_cleared = bool(self.reason) and count in (None, self.count)
             if is_cleared:
-                self.reason, self.is_proven = "", False
+                self.reason = ""
+                self.is_proven = False
         if is_cleared:
             self._notify()
 

@@ -74,7 +74,9 @@ class Span(msgspec.Struct, frozen=True):
             if block.last_key >= first_change or count + block.row_count > limit or size >= PAGE_BYTES:
                 break
             parts.append(block.rows_data)
-            count, size, last = count + block.row_count, size + len(block.data), block.last_key
+            count = count + block.row_count
+            size = size + len(block.data)
+            last = block.last_key
         else:
             if not self.changes:
                 last = None
@@ -149,7 +151,8 @@ def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tu
         meta = read_meta(connection, database.path)
         applied, known, old = database.looked_up
         if applied != meta.applied or not known <= changes.keys():
-            known, old = set(), []
+            known = set()
+            old = []
         old = old + _stored_sizes(connection, list(changes.keys() - known))
         database.looked_up = meta.applied, set(changes), old
     keys, size = _growth(changes, old)

@@ -18,7 +18,8 @@ def open_node_store(data_dir: DataDir) -> DiskStore:
         NewerFormat: A later version wrote the database.
         StorageFailed: The disk failed.
     """
-    directory, point = data_dir.state_machine_path, data_dir.snapshots.newest()
+    directory = data_dir.state_machine_path
+    point = data_dir.snapshots.newest()
     is_needed = (
         point is not None and point.is_point and not received_path(data_dir.path / SNAPSHOT_DIRECTORY, point).exists()
     )

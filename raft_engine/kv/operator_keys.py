@@ -91,7 +91,8 @@ class OperatorKeys(MemoryStore):
 
     def _timed_view(self) -> tuple[_ApplicationView, float]:
         """Return a view and its cost in seconds. Most applications encode their whole state at once."""
-        begun, parts = time.monotonic(), dict[str, str]()
+        begun = time.monotonic()
+        parts = dict[str, str]()
         return _ApplicationView(*self._take_snapshot(parts), parts), time.monotonic() - begun
 
 

@@ -43,7 +43,8 @@ def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: d
             return None
         if command.idempotency_key is not None:
             return command
-        operations, revision = command.operations, entry.index
+        operations = command.operations
+        revision = entry.index
         for operation in operations:
             if operation.kind != PUT or operation.condition is not None:
                 return command

@@ -50,4 +50,6 @@ class ReadCache:
         self._younger[key] = item
         if self._size_bytes > GENERATION_BYTES:
             # If two threads get here together, some items are dropped and read again.
-            self._older, self._younger, self._size_bytes = self._younger, {}, 0
+            self._older = self._younger
+            self._younger = {}
+            self._size_bytes = 0

@@ -34,7 +34,9 @@ class SortedKeys:
         i = bisect_left(self._uppers, key)
         if i == len(self._uppers):
             if not i:
-                self._buckets, self._uppers, self._is_shared = [[key]], [key], [False]
+                self._buckets = [[key]]
+                self._uppers = [key]
+                self._is_shared = [False]
                 return
             i -= 1
             self._uppers[i] = key

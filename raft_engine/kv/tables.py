@@ -237,7 +237,8 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
     row = connection.execute("SELECT * FROM meta WHERE only = 1").get
     if row is None:
         raise damaged_database("the applied log id is missing", path)
-    fields, rest = row[1:9], row[9:]
+    fields = row[1:9]
+    rest = row[9:]
     if not all(isinstance(field, int) for field in fields) or rest[:1] != (_fields_crc(fields),):
         raise damaged_database("the row with the applied log id is altered", path)
     version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields

@@ -30,10 +30,13 @@ class VerifyingVfs(apsw.VFS):
     """
 
     def __init__(self, descriptor: int, log: WriteAheadLog, *, has_checksums: bool) -> None:
-        name, path = f"raft-engine-{id(self)}", log.path.resolve()
+        name = f"raft-engine-{id(self)}"
+        path = log.path.resolve()
         super().__init__(name, base_vfs())
         self.name = name if bytes(path).decode("utf-8", "replace") == str(path) else ""
-        self._descriptor, self._log, self._has_checksums = descriptor, log, has_checksums
+        self._descriptor = descriptor
+        self._log = log
+        self._has_checksums = has_checksums
 
     def xOpen(self, name: str | apsw.URIFilename | None, flags: list[int]) -> apsw.VFSFile:  # noqa: N802 (APSW's name)
         if flags[0] & apsw.SQLITE_OPEN_WAL:
@@ -52,7 +55,8 @@ class _VerifyingFile(apsw.VFSFile):
         self, name: str | apsw.URIFilename | None, flags: list[int], descriptor: int, is_intact: Callable[[bytes, int], bool]
     ) -> None:
         super().__init__(base_vfs(), name, flags)
-        self._descriptor, self._is_intact = descriptor, is_intact
+        self._descriptor = descriptor
+        self._is_intact = is_intact
 
     def xRead(self, amount: int, offset: int) -> bytes:  # noqa: N802 (APSW's name)
         data = os.pread(self._descriptor, amount, offset)

@@ -64,12 +64,14 @@ class WriteAheadLog:
         size, crc = self.held
         if not size:
             self.held_since = time.monotonic()
-            size, crc = HEADER_BYTES, crc32(self._read(HEADER_BYTES, 0))
+            size = HEADER_BYTES
+            crc = crc32(self._read(HEADER_BYTES, 0))
         step = self._frame_bytes
         for first in range(len(self._page_crcs), frames, _FRAMES_PER_READ):
             data = memoryview(self._read(min(_FRAMES_PER_READ, frames - first) * step, size))
             self._page_crcs.extend([crc32(data[at + _FRAME_HEADER_BYTES : at + step]) for at in range(0, len(data), step)])
-            size, crc = size + len(data), crc32(data, crc)
+            size = size + len(data)
+            crc = crc32(data, crc)
         self.held = Held(size, crc)
 
     def release(self) -> None:
@@ -87,7 +89,8 @@ class WriteAheadLog:
         Raises:
             Damaged: That part is altered.
         """
-        crc, step = 0, _FRAMES_PER_READ * self._frame_bytes
+        crc = 0
+        step = _FRAMES_PER_READ * self._frame_bytes
         for offset in range(0, held.size, step):
             crc = crc32(self._read(min(step, held.size - offset), offset), crc)
         if crc != held.crc and self.descriptor >= 0:
@@ -116,7 +119,8 @@ class WriteAheadLog:
     def close(self) -> None:
         """Close the file, after the connections that read it. May be called repeatedly."""
         with self._lock:
-            descriptor, self.descriptor = self.descriptor, -1
+            descriptor = self.descriptor
+            self.descriptor = -1
         if descriptor >= 0:
             self._files.close(descriptor)
 

@@ -89,7 +89,8 @@ class CopiedDirectory:
 
     def alarms(self) -> list[Alarm]:
         """Return the alarms about the directory."""
-        node_id, identity = self.me.node_id, self._data_dir.identity
+        node_id = self.me.node_id
+        identity = self._data_dir.identity
         if identity.superseded_by:
             hint = Hint(
                 "its data is kept, and may hold writes that the new cluster lacks (docs/disaster.md)",
@@ -177,7 +178,8 @@ class CopiedDirectory:
         verdict = Verdict()
         for claims in (None, self._data_dir.identity.boots[0]):
             seen = raft.metrics()
-            known, answers = self.known(seen), await self._answers(seen, claims)
+            known = self.known(seen)
+            answers = await self._answers(seen, claims)
             if not (voters_to_ask(self.me, known, {}) or voters_to_ask(self.me, known, answers)):
                 if claims is None and await self._is_alone():
                     return self.judge(seen, {})

@@ -110,7 +110,8 @@ def check_kind(path: Path, kind: MachineKind) -> str:
     found = _line_in(path / KIND_FILE)
     if found == kind.mark:
         return found
-    data, served = format_of_data(path), _line_in(path / STATE_MACHINE_DIRECTORY / CLASS_FILE)
+    data = format_of_data(path)
+    served = _line_in(path / STATE_MACHINE_DIRECTORY / CLASS_FILE)
     if data == APPLICATION:  # even against a mark, as a store that joined by mistake has left one
         found = data
     elif found not in _WORDS:
@@ -122,7 +123,8 @@ def check_kind(path: Path, kind: MachineKind) -> str:
     if found == APPLICATION:
         hint = f"add --state-machine {served or 'MODULE:CLASS (for example, Shared), or open the directory with the application'}"
     else:
-        found, hint = STORE, "give the application its own directory; to serve the store, leave out --state-machine"
+        found = STORE
+        hint = "give the application its own directory; to serve the store, leave out --state-machine"
     raise WrongDirectory(f"this directory has the data of {_WORDS[found]}", path=str(path), hint=hint)
 
 

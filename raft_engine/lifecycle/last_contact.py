@@ -48,7 +48,8 @@ async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
 
 
 async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
-    seen, now = raft.metrics(), Files().utc_now()
+    seen = raft.metrics()
+    now = Files().utc_now()
     if seen.leader is None:
         return None
     if seen.state is ServerState.LEADER:

@@ -72,7 +72,8 @@ after its directory is gone.
 """
 INTRODUCTION_S = 1.0
 """How long a start waits for a member that neither accepts nor refuses the connection."""
-HAND_OVER_PAUSE_MIN_S, HAND_OVER_PAUSE_MAX_S = 0.002, 0.25
+HAND_OVER_PAUSE_MIN_S = 0.002
+HAND_OVER_PAUSE_MAX_S = 0.25
 """The pause between two checks of a handover doubles, so that a refusing voter is not asked too often."""
 REPLY_FLUSH_S = 0.05
 """Time for the answer to "start" to leave over the transport, which is closed for the restart."""
@@ -218,7 +219,9 @@ class Member:
 
     def use(self, config: Config, listen_raft: str, address: NodeAddress) -> None:
         """Use other settings from the next start of the engine."""
-        self.config, self.listen_raft, self.address = config, listen_raft, address
+        self.config = config
+        self.listen_raft = listen_raft
+        self.address = address
 
     async def start_raft(self) -> None:
         """Start the engine unless it runs.
@@ -264,7 +267,8 @@ class Member:
 
         The attempt ends as soon as too few voters are left for an election, as when all nodes stop together.
         """
-        raft, pause_s = self.raft, HAND_OVER_PAUSE_MIN_S
+        raft = self.raft
+        pause_s = HAND_OVER_PAUSE_MIN_S
         if raft is None or not raft.is_leader:
             return
         with contextlib.suppress(TimeoutError):
@@ -345,7 +349,9 @@ class Member:
         names: list[str] = []
 
         def replace() -> None:
-            old, path, files = self.identity, self.data_dir.path, Files()
+            old = self.identity
+            path = self.data_dir.path
+            files = Files()
             new = Identity(old.cluster, old.node_id, new_incarnation(files), cluster_id=old.cluster_id)
             self.data_dir.check_in_place()
             names.append(join_cluster(path, new, files))
@@ -464,7 +470,8 @@ class Member:
             await in_thread(self._close_stores)
             raise
         raft.owns(self._close_stores)
-        self.raft, self._connected_peers = raft, transport.connected_peers
+        self.raft = raft
+        self._connected_peers = transport.connected_peers
         self.engine_starts += 1
         self._error = None
         self._end_retries()
@@ -488,7 +495,8 @@ class Member:
 
     def _other_voters(self) -> dict[PeerId, str]:
         """Return the raft addresses of the other voters in the newest stored configuration."""
-        newest, log = self.data_dir.snapshots.newest(), self.data_dir.log.state()
+        newest = self.data_dir.snapshots.newest()
+        log = self.data_dir.log.state()
         known = [self.identity.membership, *([newest.membership.membership] if newest is not None else [])]
         membership = [*known, *(stored.membership for stored in log.memberships)][-1]
         return {peer: membership.nodes[peer.node_id].raft for peer in membership.voters() if peer.node_id != self.me.node_id}

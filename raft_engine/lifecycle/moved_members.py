@@ -26,7 +26,8 @@ async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         Fatal: The engine must stop.
     """
     while True:
-        version, seen = raft.version, raft.metrics()
+        version = raft.version
+        seen = raft.metrics()
         nodes = seen.membership.membership.nodes
         differing: dict[int, NodeAddress] = {
             node_id: address for node_id, address in moved.items() if nodes.get(node_id, address) != address

@@ -72,7 +72,9 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
         raise no_keys
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
         with replayed(directory, KEY_VALUE_STATE, Path(scratch) / "state", files, skip_damaged=skip_damaged) as state:
-            store, last, committed = state.machine, state.last, min(state.committed, state.last)
+            store = state.machine
+            last = state.last
+            committed = min(state.committed, state.last)
             assert isinstance(store, DiskStore)
             view = store.present_view()
             keys = view.key_count

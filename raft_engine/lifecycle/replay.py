@@ -140,7 +140,8 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     found = list(readable_snapshots(path, files))
     snapshots = [meta for meta, _ in found]
     log = report["log"] or {}
-    purged, log_end = log_id_in(log.get("purged")), log_id_in(log.get("last"))
+    purged = log_id_in(log.get("purged"))
+    log_end = log_id_in(log.get("last"))
     starts = [start for start in _starts(path, report, snapshots, is_store=is_store) if start.entry >= purged]
     allowed = [start for start in starts if skip_damaged or start.origin is not _Origin.SALVAGED]
     start = max(allowed, key=lambda start: (max(start.entry, log_end), start.origin, start.entry), default=None)

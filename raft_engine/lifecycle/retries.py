@@ -6,7 +6,8 @@ import time
 
 from raft_engine.errors import StorageFailed
 
-PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 30.0
+PAUSE_MIN_S = 1.0
+PAUSE_MAX_S = 30.0
 CALM_S = 30.0
 """A failure this long after the last attempt counts as a new one, and gets the shortest pause."""
 

@@ -35,7 +35,8 @@ class StoppedStatus:
 
     async def close(self) -> bool:
         """Release the address. Return whether it was open."""
-        transport, self._transport = self._transport, None
+        transport = self._transport
+        self._transport = None
         if transport is None:
             return False
         await transport.close()

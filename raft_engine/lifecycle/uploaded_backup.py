@@ -84,7 +84,8 @@ class UploadedBackup:
 
     def _keep(self, part: Part) -> None:
         if part.checksum != self._checksum:
-            self._checksum, self._received = part.checksum, 0
+            self._checksum = part.checksum
+            self._received = 0
         if part.offset > self._received:
             return  # the reply says where to continue
         with (

@@ -117,8 +117,12 @@ class ManagementApp:
 
     async def answer_call(self, plain: PlainCall, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a call that has bypassed the parser and the router."""
-        context, endpoint, state = self.context, plain.endpoint, state_of(scope)
-        state.fields, state.route, state.role = plain.fields, endpoint.path, endpoint.role
+        context = self.context
+        endpoint = plain.endpoint
+        state = state_of(scope)
+        state.fields = plain.fields
+        state.route = endpoint.path
+        state.role = endpoint.role
         state.is_known, state.is_read = True, endpoint.role is Role.READ
         self._open.add(scope, send)
         try:
@@ -161,7 +165,8 @@ class ManagementApp:
 
     def _use_forwarded_address(self, scope: Scope, forwarded_for: bytes) -> None:
         """Replace the address of a trusted proxy with that of its client."""
-        peer, trusted = scope.get("client"), self.context.node.security.trusted_proxies
+        peer = scope.get("client")
+        trusted = self.context.node.security.trusted_proxies
         if peer and trusted and (client := client_address(peer[0], forwarded_for, trusted)) != peer[0]:
             state_of(scope).proxy, scope["client"] = peer[0], (client, 0)
 
@@ -206,7 +211,8 @@ class ManagementApp:
     async def reply(self, scope: Scope, send: Send, reply: Reply, standing: HeaderList) -> None:
         self._open.discard(scope)
         state = state_of(scope)
-        change, state.change = state.change, None
+        change = state.change
+        state.change = None
         if change is not None:
             await self.context.node.audit.end(change, reply)
         if state.answering is not None:
@@ -275,7 +281,8 @@ class _Row:
         self.decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(endpoint.request or msgspec.Struct)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        endpoint, state = self.endpoint, state_of(scope)
+        endpoint = self.endpoint
+        state = state_of(scope)
         state.route = endpoint.path
         fields = state.headers
         if scope["method"] == "HEAD":
@@ -334,7 +341,8 @@ def _leaves_body(scope: Scope) -> bool:
     Source: RFC 9110 10.1.1, RFC 9112 9.3.
     """
     state = state_of(scope)
-    fields, arriving = state.fields, state.arriving
+    fields = state.fields
+    arriving = state.arriving
     if fields is None or arriving is None or arriving.is_complete or not scope["http_version"].startswith("1"):
         return False
     if fields.expect is not None and not arriving.has_begun:

@@ -130,7 +130,8 @@ class AuditLog:
 
     def change_access(self, before: Security, now: Security) -> None:
         """Write a line if the reloaded files have changed who may use this endpoint."""
-        old, new = set(before.tokens), set(now.tokens)
+        old = set(before.tokens)
+        new = set(now.tokens)
         refuse = sorted((now.tls.refuse if now.tls else frozenset()) - (before.tls.refuse if before.tls else frozenset()))
         if old != new or refuse:
             granted, revoked = (sorted(f"{one.role} {one.name}" for one in some) for some in (new - old, old - new))

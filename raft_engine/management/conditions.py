@@ -55,7 +55,8 @@ class Preconditions(msgspec.Struct, frozen=True):
 
     def as_condition(self) -> Condition | None:
         """Return the equivalent condition for a log entry, or None if there is no equivalent condition."""
-        wanted, known = self.if_match, self.if_none_match
+        wanted = self.if_match
+        known = self.if_none_match
         if wanted is None and known is not None and known.is_any:
             return Condition(absent=True)
         if known is None and wanted is not None and len(wanted.strong) == 1:

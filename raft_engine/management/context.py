@@ -104,7 +104,8 @@ class Context:
         return None
 
     def _identify(self, scope: Scope, needed: Role) -> Caller:
-        client, state = scope.get("client"), state_of(scope)
+        client = scope.get("client")
+        state = state_of(scope)
         state.is_known = False
         try:
             caller = self.authentication.admit(
@@ -149,7 +150,8 @@ class Context:
         if fresh or now >= self._standing_until:
             facts = (*self._term_and_leader(), self.node.cluster_id)
             if facts != self._standing_for:
-                self._standing, self._standing_for = standing_headers(self.node.node_id, *facts), facts
+                self._standing = standing_headers(self.node.node_id, *facts)
+                self._standing_for = facts
             self._standing_until = now + _STANDING_MAX_AGE_S
         return [*self._standing, (b"x-raft-applied", b"%d" % self.node.store.last_applied.index)]
 
@@ -164,7 +166,8 @@ class Context:
         """Return the tag of the current status. The tag changes with the engine's metrics, and with
         the fields that the node adds to those metrics.
         """
-        node, raft = self.node, self.node.raft
+        node = self.node
+        raft = self.node.raft
         alarms = [(alarm.code, alarm.node) for alarm in node.alarms]  # their texts may contain the time
         seen = (raft, node.fatal, node.member.bootstrap_state, node.tls.loaded, alarms)
         if seen != self._node_seen:

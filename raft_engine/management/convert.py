@@ -153,7 +153,8 @@ def _run_body(counts: Counts, cluster_id: str) -> schema.RunBody | None:
 
 
 def _tls_body(tls: NodeTls, membership: Membership) -> schema.TlsBody | None:
-    loaded, links = tls.loaded, tls.links()
+    loaded = tls.loaded
+    links = tls.links()
     if loaded is None:
         return None
     unlinked = membership.nodes.keys() - links.keys()

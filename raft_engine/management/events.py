@@ -101,7 +101,8 @@ class EventLog:
             await asyncio.sleep(LOOK_EVERY_S)
 
     def _wake(self) -> None:
-        news, self._news = self._news, asyncio.Event()
+        news = self._news
+        self._news = asyncio.Event()
         news.set()
 
     def _status(self) -> dict[str, Any]:
@@ -144,7 +145,8 @@ def _name(alarm: dict[str, Any]) -> tuple[object, object]:
 def _per_target(
     before: dict[str, Any], now: dict[str, Any], kind: str, look: Callable[[dict[str, Any]], dict[str, Any]]
 ) -> Iterator[Event]:
-    old, new = before.get("replication") or {}, now.get("replication") or {}
+    old = before.get("replication") or {}
+    new = now.get("replication") or {}
     for node_id, target in new.items():
         if node_id not in old or look(old[node_id]) != look(target):
             shown = look(target)

@@ -86,7 +86,8 @@ class KeptBackup:
                 for offset in range(0, len(data), PIECE_BYTES):
                     yield data[offset : offset + PIECE_BYTES]
                     await asyncio.sleep(0)
-                wanted, begun = wanted[len(data) :], b""
+                wanted = wanted[len(data) :]
+                begun = b""
 
     @contextmanager
     def _in_use(self) -> Iterator[None]:

@@ -17,7 +17,8 @@ HOPS_MAX: Final = 16
 
 def client_address(peer: str, forwarded_for: bytes, trusted: Sequence[Network]) -> str:
     """Return the client's address; `peer` is the address of the connection."""
-    client, address = peer, _parsed(peer)
+    client = peer
+    address = _parsed(peer)
     for hop in reversed(forwarded_for.decode("latin-1").split(",")[-HOPS_MAX:]):
         if address is None or not any(address in network for network in trusted):
             break

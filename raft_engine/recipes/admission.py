@@ -63,7 +63,8 @@ def decoded(data: bytes) -> Call | ExactCall:
 
 
 def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
-    state, call = codec.state, decoded(data)
+    state = codec.state
+    call = decoded(data)
     if isinstance(call, ExactCall) and call.name in (EXPECTATION, RESET.name):
         if state.version < TRACKED:
             raise NotYetSupported(f"{call.name.lstrip('-')} needs a later raft_engine on every member")
@@ -149,7 +150,8 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
     Returns:
         None if only the plain form can hold the arguments, and all members have the same interface.
     """
-    own, programs = codec.state.program, codec.state.programs.in_force(members).values()
+    own = codec.state.program
+    programs = codec.state.programs.in_force(members).values()
     others = [program for program in programs if program.interface_id != own.interface_id]
     for name, record in (item for program in others for item in program.classes.items() if item[0] in own.classes):
         for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
@@ -185,7 +187,8 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
         Rejected: The data is invalid.
     """
     state = codec.state
-    neutral, programs = Neutral(call, state), state.programs.in_force(members)
+    neutral = Neutral(call, state)
+    programs = state.programs.in_force(members)
     own = neutral.problem(state.program, is_command=is_command)
     if own or (is_command and {program.id for program in programs.values()} - {state.program.id}):
         problems = {

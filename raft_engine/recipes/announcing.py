@@ -123,7 +123,8 @@ def _may_use(version: int, state: State, members: Collection[int]) -> bool:
 
 def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
     """Return the reports that keep plain calls, or end them when the last member asks for exact calls."""
-    known, wish = state.versions, RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
+    known = state.versions
+    wish = RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
     if not (state.keeps_plain_calls and node in members):
         return []
     if not state.is_recorded:
@@ -154,7 +155,8 @@ class Announcer:
         """The members, programs and versions with which this node was last found to be ready."""
 
     def _is_due(self, raft: ServiceRaft) -> bool:
-        state, members = self._state, members_of(raft)
+        state = self._state
+        members = members_of(raft)
         if _reports_on_calls(state, raft.node_id, members):
             return True
         may_be_exact = not state.is_exact and state.all_know(EXACT, members)
@@ -230,7 +232,8 @@ class Announcer:
         numbers of the writes stay, so no write is applied twice. Each node decides by its own
         clock, because digests leave out the results from version 4 on.
         """
-        state, now = self._state, self._state.leases.now()
+        state = self._state
+        now = self._state.leases.now()
         if state.is_recorded and now >= self._forgets_at:
             for session, serial in self._old_writes:
                 state.sessions.keep(session, serial, None)
@@ -247,7 +250,8 @@ class Announcer:
         if self._has_waited and facts == self._ready_with:
             return
         # During a deploy, a node that lags would set aside attributes that are in effect already.
-        own, programs = self._state.program, self._state.programs.in_force(members_of(raft)).values()
+        own = self._state.program
+        programs = self._state.programs.in_force(members_of(raft)).values()
         is_mixed = any(other.interface_id != own.interface_id or own.missing_in(other) for other in programs)
         if self._has_waited and not self._is_due(raft) and not is_mixed:
             self._ready_with = facts
@@ -268,7 +272,8 @@ class Announcer:
         self._log_set_aside(raft)
 
     def _has_heard_all(self, raft: ServiceRaft) -> bool:
-        state, members = self._state, members_of(raft)
+        state = self._state
+        members = members_of(raft)
         if state.all_know(RECORDED, members):
             return all(node in state.programs.of_members for node in members)
         return state.all_know(2, members)

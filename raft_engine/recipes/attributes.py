@@ -53,7 +53,8 @@ def _check_recipes_names(cls: type, names: set[str]) -> None:
             continue
         taken = names & (inspect.get_annotations(base).keys() - {"raft_local", *ENGINES_NUMBERS})
         for name in names & vars(base).keys():
-            theirs, own = vars(base)[name], vars(cls).get(name)
+            theirs = vars(base)[name]
+            own = vars(cls).get(name)
             if isinstance(theirs, Method) and isinstance(own, Method) and not theirs.parameters <= own.parameters:
                 taken.add(name)  # with the same parameters, the method would be a valid override
         if taken:

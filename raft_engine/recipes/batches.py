@@ -129,7 +129,8 @@ class Batches(Generic[Call, Answer]):
             error = failure
         finally:
             for caller in batch:
-                caller.error, caller.is_done = error, True
+                caller.error = error
+                caller.is_done = True
             for caller in batch[1:]:
                 caller.signal.set()
             self._leave(destination, queue, batch[0], None)

@@ -295,7 +295,8 @@ class Method(Generic[P, R]):
         name in the module of the method. If the reply names no module, the built-in exceptions and
         the engine's exceptions are searched too.
         """
-        name, text = reply.error, reply.text
+        name = reply.error
+        text = reply.text
         module, _, path = reply.origin.partition(":")
         found: Any = sys.modules.get(module)
         for part in path.split("."):

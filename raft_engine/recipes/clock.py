@@ -35,7 +35,8 @@ def not_ahead(data: bytes) -> bytes:
 
     A plain call keeps its time, which the caller of `Replicated.encode` may have chosen.
     """
-    numbered, now_ms = split_data(data), time.time_ns() // 1_000_000
+    numbered = split_data(data)
+    now_ms = time.time_ns() // 1_000_000
     encoded = data if numbered is None else numbered[3]
     with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # `check` judges other data
         if isinstance(call := decode_any_call(encoded), ExactCall) and call.now_ms > now_ms + SKEW_MS_MAX:

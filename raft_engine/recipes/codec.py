@@ -140,7 +140,8 @@ class Neutral:
         Raises:
             Rejected: The data is invalid.
         """
-        self._name, self._state = call.name, state
+        self._name = call.name
+        self._state = state
         self.objects: list[Foreign] = []
         try:
             values = scalars_in(call.values)
@@ -204,7 +205,8 @@ class Codec:
         types = method.types
         if all(type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()):
             return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]), program=form)
-        writer, values = Writer(self._named, Purpose.CALL), []
+        writer = Writer(self._named, Purpose.CALL)
+        values = []
         for name, value in arguments.items():
             try:
                 values.append(value if is_typed else conformed(value, types.get(name, Any), Role.ARGUMENT))

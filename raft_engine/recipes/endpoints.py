@@ -284,7 +284,8 @@ class Endpoints:
         at = self._at
         url = (to_leader and not (watch_s and self._is_idle) and self._leader.url) or self._urls[at]
         if watch_s > LEADER_WATCH_S and url != self._urls[at]:
-            watch_s, body = LEADER_WATCH_S, body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
+            watch_s = LEADER_WATCH_S
+            body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
         self._failed.pop(url, None)
         try:
             response, limit_s = None, max(limit_s, 0.05)
@@ -307,7 +308,8 @@ class Endpoints:
             if isinstance(error, _LASTING):
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
-        self._failed, self.last_failure = {}, ""
+        self._failed = {}
+        self.last_failure = ""
         if watch_s:
             self._is_idle = reply.value == body["unless"]
         self._leader.notice(url, response, lambda other: self._status(link, other))
@@ -320,7 +322,8 @@ class Endpoints:
         if url == self._urls[at]:
             self._at = (at + 1) % len(self._urls)
         if link.stamps != self._access.stamps():  # a token or certificate was renewed
-            self._link, self._failed = None, {}
+            self._link = None
+            self._failed = {}
         elif isinstance(error, _LASTING):
             self._failed[url] = error
 
@@ -348,7 +351,8 @@ class Endpoints:
 
         async def request(target: str, content: object) -> Response:
             silent_s = limit_s + (REPLY_S if self.last_failure else REPLY_S * self._scale)
-            reply_s, connect_s = silent_s + watch_s, min(silent_s, CONNECT_S)
+            reply_s = silent_s + watch_s
+            connect_s = min(silent_s, CONNECT_S)
             target += f"?wait={int(limit_s * 1000)}ms"
             return await link.pool.request(
                 url, target, self._headers(link), msgspec.json.encode(content), connect_s, reply_s
@@ -427,7 +431,8 @@ def _problem(response: Response) -> _Problem:
 def _error(url: str, response: Response) -> RaftError:
     """Return the exception for a reply that is not a result. The reply may come from a proxy."""
     problem = _problem(response)
-    status, code = response.status, problem.code
+    status = response.status
+    code = problem.code
     if code in _ANSWERS:
         return _ANSWERS[code](problem.detail)
     detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, but the reply is not from a member"

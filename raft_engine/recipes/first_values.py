@@ -51,7 +51,8 @@ def unsettled_values(state: State) -> bytes:
     """
     assigned = used_by_commands(state.machine.__class__).own & state.tracker.first.keys()
     unsettled = sorted({*state.types, *assigned} - {*state.programs.attributes})
-    writer, untouched = Writer(state.names, Purpose.SNAPSHOT), [*filter(state.tracker.is_untouched, unsettled)]
+    writer = Writer(state.names, Purpose.SNAPSHOT)
+    untouched = [*filter(state.tracker.is_untouched, unsettled)]
     write_values(state, writer, {name: getattr(state.machine, name) for name in untouched}, with_types=True)
     data = b"".join(writer.finish())
     if len(data) > FIRST_VALUES_BYTES_MAX:
@@ -73,7 +74,8 @@ def record(state: State, announcement: Announcement) -> None:
     unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
     settled = {*state.programs.attributes}
     version, code = (TRACKED, announcement.code) if isinstance(announcement, Deployment) else (RECORDED, "")
-    node, members = announcement.node, announcement.members
+    node = announcement.node
+    members = announcement.members
     state.programs = state.programs.with_member(node, announcement.program, code, members, unsettled)
     state.versions[CLUSTER] = max(state.version, version)
     values, foreign = read_values(state, [data], state.programs, None)

@@ -50,7 +50,10 @@ class LeaderSearch:
         if response.leader in {"0", None}:
             return
         if response.leader != self._leader:
-            self._leader, self._excluded, self._pause_s, self._next_at = response.leader, set(), PAUSE_S, 0
+            self._leader = response.leader
+            self._excluded = set()
+            self._pause_s = PAUSE_S
+            self._next_at = 0
             self.url = url if url == self.url else None  # the former leader may be frozen
         if response.leader == response.node or self.url not in {url, None}:  # or the call avoided the leader
             return
@@ -72,7 +75,8 @@ class LeaderSearch:
     def _try(self, url: str, ask: Callable[[str], Response]) -> None:
         with contextlib.suppress(NoResponseError):
             for _ in range(CONFIRMATIONS):
-                leader, excluded = self._leader, self._excluded
+                leader = self._leader
+                excluded = self._excluded
                 response = ask(url)
                 if response.node not in {leader, None}:
                     excluded.add(url)

@@ -81,7 +81,8 @@ class Leases:
 
     def replace(self, recorded: Recorded) -> None:
         """Replace the ages with those recorded in a snapshot."""
-        self.recorded, self._born = recorded, {}
+        self.recorded = recorded
+        self._born = {}
         self._count_from_now()
 
     def age_ms(self, changed: int) -> int:
@@ -96,9 +97,11 @@ class Leases:
         """Return the note that should be written now, if any. Leases that are not in `leases` are
         forgotten.
         """
-        due, born = {}, {}
+        due = {}
+        born = {}
         for changed, ttl_ms in leases:
-            age_ms, recorded_ms = self.age_ms(changed), self.recorded.ages.get(changed, 0)
+            age_ms = self.age_ms(changed)
+            recorded_ms = self.recorded.ages.get(changed, 0)
             born[changed] = self._born[changed]
             interval_ms = min(max(ttl_ms // NOTES_PER_TTL, NOTE_MS_MIN), NOTE_MS_MAX)
             if recorded_ms < ttl_ms and age_ms >= min(ttl_ms, recorded_ms + interval_ms):

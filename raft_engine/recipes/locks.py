@@ -60,7 +60,8 @@ from raft_engine.runtime.ticker import now_ms
 
 RENEWALS: Final = 4
 """The number of renewals within the time after which the lock expires."""
-FRESH_SHARE, FRESH_MAX_S = 0.05, 0.5
+FRESH_SHARE = 0.05
+FRESH_MAX_S = 0.5
 """A lease is fresh for this share of its time to live, and at most for this time."""
 LATE_GRANTS_MAX: Final = 3
 """`acquire` gives up when the lock has expired this many times before the grant arrived."""
@@ -160,9 +161,11 @@ class Holder:
 
     async def _acquire(self, place: Place, deadline: float) -> bool:
         expired: int | None = 0
-        has_asked, late_grants = False, 0
+        has_asked = False
+        late_grants = 0
         while expired is not None and not self._is_dismissed:
-            asked_at, lease_from = time.monotonic(), self.now()
+            asked_at = time.monotonic()
+            lease_from = self.now()
             try:
                 token = await self._ask(expired)
             except RaftError as error:
@@ -194,7 +197,9 @@ class Holder:
         An expired holder is replaced by an entry of its own. Otherwise the next holder's lease and
         that of this caller's place could have the same index, and one could expire for the other.
         """
-        shared, client, arguments = self._shared, self._shared.raft_client, (self.name, self.owner, self._ttl_ms, expired)
+        shared = self._shared
+        client = self._shared.raft_client
+        arguments = (self.name, self.owner, self._ttl_ms, expired)
         if self._has_lease:
             try:
                 if expired:
@@ -218,7 +223,8 @@ class Holder:
             if place.renewed_at + period_s <= time.monotonic() < deadline:
                 place.renewed_at = time.monotonic()
                 await soon_after(deadline, self._style, self._stay(self.owner))
-            read_at, waits = self.now(), place.is_first and time.monotonic() < deadline
+            read_at = self.now()
+            waits = place.is_first and time.monotonic() < deadline
             try:
                 until = min(deadline, place.renewed_at + period_s)
                 turn = await (soon_after(deadline, self._style, watch.next(until)) if waits else watch.now())
@@ -317,9 +323,12 @@ class _Interruption:
     def __init__(self, holder: Holder, renewing: asyncio.Task[None]) -> None:
         task = asyncio.current_task()
         assert task is not None, "a coroutine runs in a task"
-        self._task, self._holder, self._renewing = task, holder, renewing
+        self._task = task
+        self._holder = holder
+        self._renewing = renewing
         self._cancelling = task.cancelling()
-        self._is_armed, self._has_cancelled = True, False
+        self._is_armed = True
+        self._has_cancelled = False
         self._timer = self._set_timer()
         renewing.add_done_callback(lambda _: self._check())
 

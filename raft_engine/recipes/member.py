@@ -122,7 +122,8 @@ async def _watch(
 ) -> Reply:
     """Run a query. While its result is `unless`, hold the reply back for up to `wait_s`."""
     if unless is None or wait_s <= 0 or query.is_timed:
-        reply, queries = as_reply(await _outcome(machine, raft, query, timeout_s)), raft.queries
+        reply = as_reply(await _outcome(machine, raft, query, timeout_s))
+        queries = raft.queries
         if unless is None or wait_s <= 0 or reply.value != unless:
             return reply
     else:  # the result may be known, or the query may have to pause
@@ -187,7 +188,8 @@ class MemberClient:
         """Return the call in the plain form. That form may alter the arguments only if a member is
         known to need it.
         """
-        data, machine = request.plain(), self._machine
+        data = request.plain()
+        machine = self._machine
         if self.all_know_sessions or machine.raft_codec.state.keeps_plain_calls:
             return data
         with contextlib.suppress(Exception):
@@ -238,7 +240,8 @@ class RemoteCalls:
             return self._for_client(await _watch(self._machine, self._raft, query, unless, watch_s, timeout_s))
 
     async def short_queries(self, queries: list[bytes], timeout_s: float) -> list[Reply] | None:
-        machine, members = self._machine, members_of(self._raft)
+        machine = self._machine
+        members = members_of(self._raft)
 
         def run(_machine: object) -> list[Reply]:
             return [self._for_client(as_reply(machine.raft_outcome(data, members))) for data in queries]

@@ -40,7 +40,9 @@ from raft_engine.recipes.values.names import Names
 Type = list[Any] | None
 """An annotation as data: None for any value, else the name of a class or one of the three signs
 below, followed by the arguments."""
-_ONE_OF, _LITERAL, _COLLECTION = "|", "=", "*"
+_ONE_OF = "|"
+_LITERAL = "="
+_COLLECTION = "*"
 _UNNAMED: Final = ""
 """The place of a class that no annotation leads to. A snapshot may hold such a class, but a call may not."""
 EXPECTED: Final = 0
@@ -194,7 +196,9 @@ def describe(
     names: Names,
 ) -> Program:
     """Return the program of the class `owner`, which has these methods and annotated attributes."""
-    commands, queries, annotations = [*commands], [*queries], {**attributes}
+    commands = [*commands]
+    queries = [*queries]
+    annotations = {**attributes}
     for method in (*commands, *queries):
         annotations |= {f"{method.name}.{name}": annotation for name, annotation in method.known_types.items()}
     classes = names.classes()
@@ -231,18 +235,22 @@ def describe(
 
 
 def _record_of(cls: Any, places: list[str], names: Names) -> Record:
-    fields, kind = {} if places == [_UNNAMED] else declared_fields(cls), kind_of(cls)
+    fields = {} if places == [_UNNAMED] else declared_fields(cls)
+    kind = kind_of(cls)
     assert kind is not None, "only such classes have names"
     is_checked = not hasattr(cls, "__post_init__")  # `__post_init__` may give a field any type
     types: dict[str, Type] = dict.fromkeys(field_names(cls))
     types |= {name: _type_of(field.annotation, names) for name, field in fields.items() if is_checked}
     required = sorted(name for name, field in fields.items() if field.default is NO_DEFAULT)
-    members, flags = list[str](), ""
+    members = list[str]()
+    flags = ""
     if issubclass(cls, Enum):
         values = [[*ENUM.parts(member)][-1] for member in cls.__members__.values()]
-        members, flags = [*map(ascii, values)], hex(functools.reduce(int.__or__, values, 0)) if issubclass(cls, Flag) else ""
+        members = [*map(ascii, values)]
+        flags = hex(functools.reduce(int.__or__, values, 0)) if issubclass(cls, Flag) else ""
     elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
-        members, required = [*cls._fields], [name for name in cls._fields if name not in cls._field_defaults]
+        members = [*cls._fields]
+        required = [name for name in cls._fields if name not in cls._field_defaults]
     bases = [name for base in cls.__mro__ if (name := names.given_name(base))]
     return Record(_kind_name(kind), Signature(types, required), members, flags, bases, places)
 
@@ -303,10 +311,12 @@ class Check:
         return None if record is None or record.places == [_UNNAMED] else record
 
     def _problem_of_object(self, found: Foreign) -> str:
-        shape, record = found.shape, self._record(found)
+        shape = found.shape
+        record = self._record(found)
         if isinstance(shape, str) or record is None or record.kind != _kind_name(shape.kind):
             return f"no annotation names {shape if isinstance(shape, str) else shape.name or shape.kind.name}"
-        types, parts = record.fields.types, found.parts[len(shape.fields) :]
+        types = record.fields.types
+        parts = found.parts[len(shape.fields) :]
         if shape.kind is ENUM:
             is_flags = record.flags and type(parts[-1]) is int and not parts[-1] & ~int(record.flags, 16)
             return "" if is_flags or ascii(parts[-1]) in record.members else f"{shape.name} has no member {parts[-1]!r:.100}"
@@ -324,7 +334,8 @@ class Check:
     def _fits(self, value: Any, wanted: Type) -> bool:
         if wanted is None:
             return True
-        head, cls = wanted[0], type(value)
+        head = wanted[0]
+        cls = type(value)
         if head == _ONE_OF:
             return any(self._fits(value, option) for option in wanted[1:])
         if head == _LITERAL:

@@ -106,7 +106,8 @@ class SharedQueue(Recipe[Owner_co]):
         Raises:
             NotYetSupported: A member runs a version before 0.3.0.
         """
-        ttl_ms, style = ttl_in_ms(ttl_s), self._waiting_style("claim")
+        ttl_ms = ttl_in_ms(ttl_s)
+        style = self._waiting_style("claim")
 
         async def claim(token: int, expired: int) -> Any:
             until = time.monotonic() + REPORTS_S

@@ -120,7 +120,8 @@ class RemoteClient:
         """
         if self.style is BLOCKING:
             return contextlib.nullcontext()
-        gates, loop = self._process.get().gates, asyncio.get_running_loop()
+        gates = self._process.get().gates
+        loop = asyncio.get_running_loop()
         if loop not in gates:
             for known in gates.copy():
                 if known.is_closed():
@@ -133,7 +134,8 @@ class RemoteClient:
 
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
         """Make one attempt to send a session's write. Members do not report the log id of the write."""
-        numbered, endpoints = split_data(data), self._process.get().endpoints
+        numbered = split_data(data)
+        endpoints = self._process.get().endpoints
         if numbered is not None and _SENDING.get().method.recipes_since > PLAIN_VERSION:
             endpoints.try_exact()
         to_leader = numbered is None or not _SENDING.get().method.is_renewal
@@ -150,7 +152,8 @@ class RemoteClient:
         return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value) if data == OPEN else reply)
 
     async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
-        watch_until, stay_until = time.monotonic() + watch_s, time.monotonic() + PATIENCE * timeout_s
+        watch_until = time.monotonic() + watch_s
+        stay_until = time.monotonic() + PATIENCE * timeout_s
         data = request.data
         if not request.method.is_built_in and isinstance(call := decode_any_call(data), ExactCall):
             data = msgspec.structs.replace(call, now_ms=secrets.randbits(63)).encoded()  # the ticket of slow_queries.py

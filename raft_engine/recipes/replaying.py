@@ -26,7 +26,8 @@ class Replay:
     """Checks the entries of one node."""
 
     def __init__(self, state: State, local: Collection[str]) -> None:
-        self._state, self._local = state, local
+        self._state = state
+        self._local = local
         self._warned: set[str] = set()
 
     def set_aside_for(self, call: ExactCall, index: int) -> Collection[str]:
@@ -35,7 +36,8 @@ class Replay:
         Raises:
             UnknownCall: This version of the class cannot apply the whole entry.
         """
-        state, own = self._state, self._state.program
+        state = self._state
+        own = self._state.program
         if call.name in own.changes and state.code and (others := {*state.programs.code.values()} - {state.code}):
             self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(others)}")
         if call.program == own.id:

@@ -343,7 +343,8 @@ class Replicated(ServedMachine):
             NotYetSupported: Only other members can run the query.
             PlainOnly: The caller must send the plain form.
         """
-        call, keeps_plain = decoded(data), self.raft_state.keeps_plain_calls
+        call = decoded(data)
+        keeps_plain = self.raft_state.keeps_plain_calls
         if isinstance(call, ExactCall):
             if keeps_plain and not getattr(self._raft_queries.get(call.name), "is_built_in", False):
                 raise PlainOnly(KEEPS_PLAIN)
@@ -443,7 +444,8 @@ class Replicated(ServedMachine):
             raise
 
     def _raft_apply_one(self, entry: Entry) -> object:
-        numbered, sessions = split(entry), self.raft_state.sessions
+        numbered = split(entry)
+        sessions = self.raft_state.sessions
         if numbered is None:
             if entry.data != OPEN:
                 return self._raft_run(decode_any_call(entry.data), entry.index)

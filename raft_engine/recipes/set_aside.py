@@ -27,7 +27,8 @@ def set_aside(state: State, members: Collection[int]) -> SetAside | None:
         return None
     is_prepared = bool(missing.pop(EXPECTED, None))
     lacking = [node for node, names in missing.items() if names]
-    versions, remedies = [], []
+    versions = []
+    remedies = []
     if lacking:
         versions.append(f"on {node_list(lacking)}")
         remedies.append("deploy one version on all members, and remove a member that is gone")

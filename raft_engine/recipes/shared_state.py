@@ -222,7 +222,8 @@ class SharedState(Replicated):
     @query
     def _lock_turn(self, name: str, owner: str) -> Turn | Grant | str:
         """Return a `Turn`. A waiter that reads grants gets only `Turn.holder` while it has to wait."""
-        held, reads_grants = self.locks.get(name), owner.endswith(READS_GRANTS)
+        held = self.locks.get(name)
+        reads_grants = owner.endswith(READS_GRANTS)
         if held is not None and held.owner == owner and reads_grants:
             places = self.raft_state.leases.recorded.waiters.get(name, {})
             return held.token, held.changed, max(held.token, held.changed, *places.values())
@@ -236,7 +237,8 @@ class SharedState(Replicated):
 
     @query
     def _lock_info(self, name: str) -> LockInfo:
-        held, leases = self.locks.get(name), self.raft_state.leases
+        held = self.locks.get(name)
+        leases = self.raft_state.leases
         if held is None:
             return LockInfo(None, 0, ())
         over = {
@@ -327,9 +329,11 @@ class SharedState(Replicated):
         claimed = self._raft_claim(name, token)
         if claimed is not None and claimed.changed == expired:
             self._raft_set_claim(name, token, None)
-            item, attempt = claimed.item, claimed.attempt + 1
+            item = claimed.item
+            attempt = claimed.attempt + 1
         elif self.queues.get(name):
-            item, attempt = self.queue_take(name), 1
+            item = self.queue_take(name)
+            attempt = 1
         else:
             return None
         self._raft_set_claim(name, self.index, Claimed(item, attempt, self.index, ttl_ms))
@@ -361,7 +365,8 @@ class SharedState(Replicated):
 
     def _raft_set_claim(self, name: str, token: int, claimed: Claimed | None) -> bool:
         """Store or remove a claim. Return whether the claim existed before."""
-        claims, key = self.dicts.setdefault(CLAIMS + name, {}), str(token)
+        claims = self.dicts.setdefault(CLAIMS + name, {})
+        key = str(token)
         was_there = key in claims
         if claimed is None:
             claims.pop(key, None)
@@ -421,7 +426,8 @@ class SharedState(Replicated):
     @recipe_command(since=4, is_renewal=True)
     def _lock_stay(self, name: str, owner: str, ttl_ms: int) -> None:
         """Renew the places of this waiter and of the others in its process."""
-        waiter, leases = Waiter(owner, ttl_ms), self.raft_state.leases
+        waiter = Waiter(owner, ttl_ms)
+        leases = self.raft_state.leases
         if name in self.locks and waiter in self.locks[name].waiting:
             leases.recorded.waiters.setdefault(name, {})[_key_of(waiter)] = self.index
             leases.age_ms(self.index)

@@ -42,7 +42,8 @@ class SlowQueries:
             Refused: No quorum confirmed the read in time.
         """
         # A late thread outlives the cancelled task. So the first to take `decision` begins or drops the query.
-        loop, decision = asyncio.get_running_loop(), threading.Lock()
+        loop = asyncio.get_running_loop()
+        decision = threading.Lock()
         deadline = loop.time() + timeout_s
 
         def begin(_machine: object) -> Reply:

@@ -84,7 +84,8 @@ class State:
         self.sessions = SessionTable(SESSIONS_MAX)
         self.programs = Programs()
         self.leases = Leases()
-        self.commands, self.queries = commands, queries
+        self.commands = commands
+        self.queries = queries
         self.owner = type(machine).__name__
         self.code = code_of(type(machine))
         self.asks_for_exact_calls = False
@@ -153,7 +154,8 @@ class State:
     @functools.cached_property
     def full_program(self) -> Program:
         """The program of version 5."""
-        held, unstorable = sorted(self.tracker.first.keys() - self.interface.attributes), sorted(self.tracker.unstorable)
+        held = sorted(self.tracker.first.keys() - self.interface.attributes)
+        unstorable = sorted(self.tracker.unstorable)
         indirect = []
         for command, direct in self.interface.changes.items():
             uses = used_by_commands(self.machine.__class__, command, deep=True)

@@ -49,7 +49,8 @@ logger = logging.getLogger("raft_engine.recipes")
 
 def restore(state: State, chunks: Iterable[bytes]) -> None:
     """Replace the state. If the data is invalid, raise an exception and change nothing."""
-    rest, head = iter(chunks), b""
+    rest = iter(chunks)
+    head = b""
     while len(head) < 2 and (chunk := next(rest, None)) is not None:
         head += chunk
     if head.startswith(MARK):
@@ -106,7 +107,9 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
 
     names = state.tracker.names if renames is None else state.names_of_version_3
     reader = Reader(names, renamed=renamed, is_old=renames is not None)
-    items, values, foreign = reader.read(chunks), {}, {}
+    items = reader.read(chunks)
+    values = {}
+    foreign = {}
     for name in items:
         described = next(items)
         value = next(items)
@@ -158,7 +161,8 @@ def _adapted(state: State, name: str, described: str, value: Any, unknown: list[
         if not _is_function(found):
             raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
     if len(unknown) == 1 and isinstance(value, defaultdict) and value.default_factory is unknown[0][0]:
-        value.default_factory, unknown = getattr(state.tracker.first_value(name), "default_factory", None), []
+        value.default_factory = getattr(state.tracker.first_value(name), "default_factory", None)
+        unknown = []
     if name not in state.types or (not unknown and described in ("", attributes.describe(state.types[name]))):
         return value
     if not unknown and described != _PLAIN:

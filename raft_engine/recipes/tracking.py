@@ -52,7 +52,9 @@ class Tracker:
         Raises:
             TypeError: A first value cannot be kept.
         """
-        self._machine, self._declared, self.names = machine, declared, names
+        self._machine = machine
+        self._declared = declared
+        self.names = names
         self._vars = vars(machine)
         self.first: dict[str, list[bytes]] = {}
         self.factories: dict[str, FunctionType] = {}
@@ -261,7 +263,9 @@ class Tracker:
                 if name in aside:
                     self._kept[name] = self.first_value(name)
             self.assign(self._kept)
-            self._aside, self._kept, self._exposed = (), {}, {}
+            self._aside = ()
+            self._kept = {}
+            self._exposed = {}
 
     def _size(self, name: str) -> int:
         value = self._vars.get(name)
@@ -298,7 +302,8 @@ def _watched_names(cls: Any) -> set[str]:
     """Make a class report reads of the names in the returned set. That slows down every read of an
     attribute, so only a class with undeclared mutable values gets this hook.
     """
-    names, get = {"__dict__"}, cls.__getattribute__
+    names = {"__dict__"}
+    get = cls.__getattribute__
 
     def watching(machine: Any, name: str) -> Any:
         if name in names and (tracker := get(machine, "_raft_tracker")) and machine.applying_thread == get_ident():

@@ -76,7 +76,8 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         arguments = query.arguments(app, read.args[1:] + args, read.keywords | kwargs)
         request = Request(app.raft_codec, query, arguments, WATCHED)
     elif query := queries.get(getattr(read, "__func__", None)):
-        app, arguments = read.__self__._shared, inspect.signature(read).bind(*args, **kwargs).arguments
+        app = read.__self__._shared
+        arguments = inspect.signature(read).bind(*args, **kwargs).arguments
         default = arguments.pop("default", None)
         request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments}, WATCHED)
         if query is Shared._dict_get:
@@ -167,7 +168,8 @@ class Changes(Generic[R]):
 
         A long poll runs in the background, because `close` could not interrupt a blocking request.
         """
-        style, unless = self._client.style, self._fingerprint
+        style = self._client.style
+        unless = self._fingerprint
         if unless is None:
             return cast("Reply", await style.result(self._client.watch(self._request, None, 0)))
         reply: Future[Reply] = Future()

@@ -300,7 +300,8 @@ class ApplyWorker:
     def _build(self) -> None:
         self._queue.popleft()
         self._building = True
-        applied, membership = self._applied, self._membership
+        applied = self._applied
+        membership = self._membership
         if self.points.is_enough_for(membership):
             self._threads.run(partial(self._save_point, applied, membership), self._built)
             return
@@ -393,7 +394,8 @@ class ApplyWorker:
             self.restoring = None
             self._queue.popleft()
             self._post(SnapshotInstalled(meta))
-            self._is_halted, self._found = False, []
+            self._is_halted = False
+            self._found = []
             if self.damage_listener is not None:
                 self.damage_listener.state_replaced()
             self._go_on()
@@ -473,5 +475,6 @@ def _applying(entries: list[Entry]) -> str:
 
 
 def _range_text(entries: list[Entry]) -> str:
-    first, last = entries[0].index, entries[-1].index
+    first = entries[0].index
+    last = entries[-1].index
     return f"entry {first}" if len(entries) == 1 else f"entries {first} to {last}, one of them"

@@ -126,7 +126,8 @@ def submit(work: Callable[[], Coroutine[Any, Any, T]], loop: asyncio.AbstractEve
 
 async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
     """Like `result_of`, but without blocking. Cancelling the caller cancels the work."""
-    loop, done = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    done = asyncio.Event()
     timer: asyncio.TimerHandle
 
     def wake(_future: Future[T]) -> None:

@@ -36,4 +36,6 @@ class DemandMeter:
             DEMAND.report(passed_ms / 1000, self._interval_ms / 1000)
         elif served != self._served:
             DEMAND.report((passed_ms - self._interval_ms) / 1000, self._interval_ms / 1000)
-        self._served, self._appended_batches, self._ticked_at = served, counters.append_batches, now
+        self._served = served
+        self._appended_batches = counters.append_batches
+        self._ticked_at = now

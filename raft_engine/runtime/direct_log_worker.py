@@ -93,7 +93,8 @@ class DirectLogWorker:
     def stop(self) -> None:
         """Wait for the end of the thread, after `detach`. Blocks; may be called in any thread."""
         self._thread.join()
-        event, self._event = self._event, -1
+        event = self._event
+        self._event = -1
         if event >= 0:
             os.close(event)
 
@@ -128,10 +129,12 @@ class DirectLogWorker:
             self._failed(error)
 
     def _report(self) -> None:
-        io_id, self._in_progress = self._in_progress, None
+        io_id = self._in_progress
+        self._in_progress = None
         assert io_id is not None
         if self._waiting:
-            batch, self._waiting = self._waiting, []
+            batch = self._waiting
+            self._waiting = []
             self._begin(batch)
         self._flushed(io_id)
 

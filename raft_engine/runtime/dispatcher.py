@@ -201,7 +201,8 @@ class Dispatcher:
         """
         self._transport.flush()
         if self._to_log:
-            commands, self._to_log = self._to_log, []
+            commands = self._to_log
+            self._to_log = []
             self._log_worker.put(commands)
 
     # -- handling events ---------------------------------------------------------------------------

@@ -82,7 +82,8 @@ class Points:
         A file that was reserved for a rebuild has an earlier state. That state must have `membership`
         too, and must not be older than the newest snapshot, because the log may begin there.
         """
-        machine, newest = self._state_machine, self._snapshots.newest()
+        machine = self._state_machine
+        newest = self._snapshots.newest()
         assert isinstance(machine, SendsFile), "it has a file format"
         if isinstance(machine, DiskStore) and newest is not None:
             reserved = machine.take_reserved_file(max(newest.last_log_id, membership.log_id))
@@ -94,7 +95,8 @@ class Points:
         """Store a part of a full snapshot or of a point's file. The result is the same as from
         `SnapshotStorage.receive`. `progress` reports the progress of the check of a complete file.
         """
-        meta, machine = chunk.meta, self._state_machine
+        meta = chunk.meta
+        machine = self._state_machine
         if not meta.is_point:
             return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done)
         if not (chunk.data and self.file_format):

@@ -96,7 +96,8 @@ class EntryCache:
         start = after + 1 - self._first
         if start < 0:
             return None
-        end, sums = upto + 1 - self._first, self._sums
+        end = upto + 1 - self._first
+        sums = self._sums
         assert start < end < len(sums), f"entry {upto} was never appended; the last one is {self.last_index}"
         before = sums[start]
         if sums[end] - before > bytes_max:

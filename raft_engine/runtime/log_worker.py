@@ -42,7 +42,8 @@ class LogWorker:
         self._sync: Callable[[], None] = log.sync
         self._seal: Callable[[], None] | None = None
         if isinstance(log, SealsLater):
-            self._sync, self._seal = log.sync_unsealed, log.seal
+            self._sync = log.sync_unsealed
+            self._seal = log.seal
 
     def put(self, commands: Sequence[LogCommand]) -> None:
         """Queue at least one command; the order is kept."""

@@ -245,7 +245,8 @@ class EngineLoop:
         """Queue `data` for appending. `done` is called once, after this returns. The caller has
         checked that `data` is bytes.
         """
-        waiting, config = self._writes, self.config
+        waiting = self._writes
+        config = self.config
         waiting.size_bytes += len(data)
         fits = waiting.size_bytes <= config.max_uncommitted_bytes or not waiting.writes
         ticket = self.tickets.open_write(done, config.api_channel_size) if fits else NO_TICKET
@@ -393,7 +394,8 @@ class EngineLoop:
             self._events.append(
                 DiskWaited(str(call.path or "its log output"), call.waited_ms(ran_ms(self._core.state, now)))
             )
-        was_stalled, self._is_stalled = self._is_stalled, bool(self._core.state.stall)
+        was_stalled = self._is_stalled
+        self._is_stalled = bool(self._core.state.stall)
         if (was_stalled or self._is_stalled) and isinstance(store := self._stores[-1], DiskStore):
             store.set_stalled(self._is_stalled)
 
@@ -420,7 +422,8 @@ class EngineLoop:
             return
         now = now_ms()
         try:
-            rounds, is_waiting = 0, True
+            rounds = 0
+            is_waiting = True
             while is_waiting and rounds < ROUNDS_PER_DRAIN:
                 now = self._handle_waiting(now)
                 is_waiting = self._is_waiting()
@@ -456,14 +459,16 @@ class EngineLoop:
         """Pass the waiting events to the engine. Return the time that was passed along with the
         last event.
         """
-        events, self._events = self._events, []
+        events = self._events
+        self._events = []
         for event in events:
             self._dispatcher.notice(event)
             commands = self._handle(event, now)
             if commands:
                 self._dispatcher.dispatch(commands)
         if self._reads:
-            reads, self._reads = self._reads, {}
+            reads = self._reads
+            self._reads = {}
             self._demand.reads += 1
             for (lease, wait_ms), tickets in reads.items():
                 if lease:

@@ -73,7 +73,8 @@ class MetricsWatch:
         if bare != self._timeless:
             self._timeless = bare
             self.version += 1
-            watchers, self.watchers = self.watchers, set()
+            watchers = self.watchers
+            self.watchers = set()
             for watcher in watchers:
                 if not watcher.done():
                     watcher.set_result(None)

@@ -108,7 +108,8 @@ class PeerSender:
         The target's acknowledgement is not awaited, because the target applies only entries that
         are durable on its own disk. Nothing is sent on behalf of a leadership before `term`.
         """
-        last, known = self._last_request, min(committed, self._last_sent.index)
+        last = self._last_request
+        known = min(committed, self._last_sent.index)
         if last is not None and known > last.committed and last.vote.term >= term:
             notice = AppendRequest(last.vote, last.session, False, last.round, self._last_sent, known, wants_answer=False)
             self._last_request = notice

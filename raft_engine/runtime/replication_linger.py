@@ -54,7 +54,8 @@ class LingeringSender:
         if not command.may_wait and not self._held:
             self._sender.replicate(command)
             return
-        held, now = self._held, self._clock()
+        held = self._held
+        now = self._clock()
         held.append(command)
         is_full = command.upto - held[0].prev.index >= self._entries_max or len(held) >= self._ranges_max
         if is_full or not command.may_wait or now >= self._holds_until:
@@ -79,7 +80,8 @@ class LingeringSender:
         """Send the held ranges now."""
         if not self._held:
             return
-        first, last = self._held[0], self._held[-1]
+        first = self._held[0]
+        last = self._held[-1]
         self._held.clear()
         self._sender.replicate(
             ReplicateEntries(

@@ -100,7 +100,8 @@ class Shipments:
         self._pauses = {peer: pause for peer, pause in self._pauses.items() if peer in peers}
 
     def send(self, command: SendSnapshotChunk) -> None:
-        target, meta = command.target, command.meta
+        target = command.target
+        meta = command.meta
         self._asked.pop(target, None)
         shipment = self._open.get(target)
         pace = self._paces.setdefault(target, Pace(self.config))
@@ -130,7 +131,8 @@ class Shipments:
 
     def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, chunks: int) -> None:
         """Send chunks in order, until about `chunks` chunks are unacknowledged."""
-        command, offset = shipment.command, shipment.sent_upto
+        command = shipment.command
+        offset = shipment.sent_upto
         assert command is not None
         if shipment.is_reading or offset >= shipment.meta.size_bytes or offset > command.offset + (chunks - 1) * chunk_bytes:
             return

@@ -101,8 +101,10 @@ class Tickets:
         """Answer every ticket, as the engine has ended. Writes may still be committed by other
         nodes; other requests had no effect.
         """
-        writes, self._writes = self._writes, {}
-        others, self._others = self._others, {}
+        writes = self._writes
+        self._writes = {}
+        others = self._others
+        self._others = {}
         unknown = Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{reason}; the write may or may not be committed")
         for write in writes.values():
             _call(write, unknown)

@@ -48,7 +48,8 @@ class WaitingWrites:
         room = UNAPPLIED_BYTES_MAX - unapplied_bytes
         writes = self.writes
         if self.size_bytes <= room:
-            self.writes, self.size_bytes = [], 0
+            self.writes = []
+            self.size_bytes = 0
             return writes
         count = 0
         for write in writes:
@@ -63,7 +64,9 @@ class WaitingWrites:
     def take_all(self) -> list[ClientWrite]:
         """Remove and return all writes, whether they fit or not."""
         self._batching.begun()
-        writes, self.writes, self.size_bytes = self.writes, [], 0
+        writes = self.writes
+        self.writes = []
+        self.size_bytes = 0
         return writes
 
     def withdraw(self, ticket: Ticket) -> bool:

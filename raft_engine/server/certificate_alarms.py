@@ -19,7 +19,9 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
     """Return the alarms of a node that uses these settings."""
     if loaded is None:
         return []
-    settings, found, now = loaded.settings, [], time.time()
+    settings = loaded.settings
+    found = []
+    now = time.time()
     if settings.mode == "allow":
         detail = "connections without TLS are accepted, so a process between two nodes can force plaintext"
         found.append(Alarm("tls_not_required", detail, 'set tls.mode = "require" on every node, then send SIGHUP', node_id))

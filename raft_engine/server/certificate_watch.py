@@ -141,7 +141,8 @@ class CertificateWatch:
             self._tls.use(None)
             logger.warning("TLS is switched off")
             return
-        present, self._read_at = self._tls.loaded, time.monotonic()
+        present = self._tls.loaded
+        self._read_at = time.monotonic()
         loaded = await self.watch.read(_files_of(settings), lambda: self._read(settings, present, management))
         self._management = management
         if present is None or (loaded.settings, loaded.own) != (present.settings, present.own):

@@ -97,7 +97,8 @@ class DamageWatch:
     @property
     def damage(self) -> Damage | None:
         """The worst finding, or None if the state machine is intact."""
-        note, known = self.note, self._known
+        note = self.note
+        known = self._known
         if note.differs:
             return Damage(Fitness.UNTRUSTED, note.differs)
         why = f"its state machine {'is damaged' if known.is_proven else 'cannot be read'}: {known.reason}"
@@ -118,7 +119,8 @@ class DamageWatch:
         if damage is None or damage.why == UNVERIFIED:
             return ()
         seen = self._engine.watch.current()
-        node_id, membership = seen.me.node_id, seen.membership.membership
+        node_id = seen.me.node_id
+        membership = seen.membership.membership
         rejoin: str = Hint(run("rebuild this node from the others", "raftctl rejoin-node", node_id))
         rebuild = (
             f"stop this node, move {quote(str(self._directory))} away and start it: its snapshot and log have every write"

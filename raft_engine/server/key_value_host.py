@@ -88,7 +88,8 @@ def _rebuild_copy(store: DiskStore, data_dir: DataDir) -> None:
 
     Such a file may be torn, and a single voter has no other node to compare the file with.
     """
-    snapshot, log = data_dir.snapshots.newest(), data_dir.log.state()
+    snapshot = data_dir.snapshots.newest()
+    log = data_dir.log.state()
     if store.applied().index > log.last.index:
         return
     if snapshot is None and log.purged == BEFORE_LOG:

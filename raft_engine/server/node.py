@@ -306,7 +306,8 @@ class Node:
 
     def _watch_files(self) -> None:
         """Watch the files that the settings name. A node.toml may name further files later."""
-        file, config = self._file, self.config
+        file = self._file
+        config = self.config
         watched: list[SettingsFile | TokenFile | CertificateWatch] = [file] if file is not None else []
         if file is not None or config.tokens_file is not None:
             watched.append(self._tokens)
@@ -347,7 +348,8 @@ class Node:
         raft.record_with(record)
         if self.member.engine_starts == 1:
             self.audit.note("started", version=self.version)
-        ask, interval_s = self.member.ask_status, self.config.scrub_interval_s
+        ask = self.member.ask_status
+        interval_s = self.config.scrub_interval_s
         self._scrub = Scrub(raft, self.store, self.data_dir, ask, interval_s, self._host)
         if self._host.is_renewed:
             self._scrub.examine(self.member)
@@ -404,7 +406,8 @@ class Node:
             logger.warning(
                 "no admin is left in %s, so no client can change members or rebuild this node", config.tokens_file
             )
-        self.config, self.security = config, config.security
+        self.config = config
+        self.security = config.security
 
     # -- what the endpoint sees --------------------------------------------------------------------
 

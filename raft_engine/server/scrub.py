@@ -152,7 +152,8 @@ class Scrub:
 
     def alarms(self) -> tuple[Alarm, ...]:
         """Return the alarms about the state of this node."""
-        alarms, node_id = list(self.damage.alarms()), self._raft.node_id
+        alarms = list(self.damage.alarms())
+        node_id = self._raft.node_id
         if not alarms and self.damage.note.is_copy and self._failed_rounds:
             hint = Hint(
                 "start the other voters (one voter with the same state is enough)",
@@ -208,7 +209,8 @@ class Scrub:
         self._ending.add_done_callback(lambda _: task.cancel())
 
     async def _examine(self, member: Member) -> None:
-        store, damage = self._store, self.damage
+        store = self._store
+        damage = self.damage
         while await damage.in_doubt.wait():
             await asyncio.sleep(member.pauses.next_s())
             with suppress(Exception):  # an application's state machine may raise anything; the finding then stays
@@ -336,7 +338,8 @@ class Scrub:
 
     async def _compare(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
         """Ask the voters until they have read their states, or the next round is due, and act on the result."""
-        own, wait_s = DigestAnswer(self._machine.program, digest.value.result()), ASK_AGAIN_S[0]
+        own = DigestAnswer(self._machine.program, digest.value.result())
+        wait_s = ASK_AGAIN_S[0]
         deadline = self._loop.time() + max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
         while True:
             answers = await self._ask_voters(digest.log_id.index)

@@ -90,7 +90,8 @@ def _refuse_greenlets() -> None:
     Raises:
         ConfigError: The engine's loop would run in a greenlet, and block all other greenlets.
     """
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    gevent = sys.modules.get("gevent.monkey")
+    eventlet = sys.modules.get("eventlet.patcher")
     if (gevent and gevent.is_module_patched("threading")) or (eventlet and eventlet.is_monkey_patched("thread")):
         raise ConfigError(
             "the engine needs a real thread, and gevent or eventlet has replaced threads in this process; "

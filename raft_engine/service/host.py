@@ -94,7 +94,8 @@ class ApplicationHost(Host):
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         """Write data that another node has forwarded."""
-        raft, machine = self.node.raft, self._machine and self._machine.inner
+        raft = self.node.raft
+        machine = self._machine and self._machine.inner
         try:
             if raft is not None:
                 raft.submit_forwarded(machine._raft_forwarded(data) if isinstance(machine, ServedMachine) else data, done)  # noqa: SLF001 (a subclass may have any public name)

@@ -49,7 +49,8 @@ async def plan_last_snapshot(raft: Raft, machine: ServiceMachine) -> None:
 
 async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
     """Store the state of an engine that has ended. A state that may be wrong must not replace a good snapshot."""
-    newest, position = engine.snapshots.newest(), engine.loop.apply_worker.position()
+    newest = engine.snapshots.newest()
+    position = engine.loop.apply_worker.position()
     if engine.loop.fatal or engine.loop.damage or position is None:
         return
     if isinstance(engine.snapshots, SnapshotFiles) and await in_thread(engine.snapshots.is_newest_missing):

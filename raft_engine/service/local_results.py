@@ -89,5 +89,6 @@ class LocalResults:
         self.wake()
 
     def wake(self) -> None:
-        changed, self._changed = self._changed, asyncio.Event()
+        changed = self._changed
+        self._changed = asyncio.Event()
         changed.set()

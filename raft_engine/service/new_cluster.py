@@ -104,7 +104,8 @@ def state_kind_of(state_machine: MachineSource) -> StateKind:
     with TemporaryDirectory() as empty:
         is_made = is_object(state_machine)
         machine = cast("StateMachine", state_machine) if is_made else MachineMaker(state_machine, Path(empty)).make().inner
-        name, kind = kind_of(machine), machine_kind(machine)
+        name = kind_of(machine)
+        kind = machine_kind(machine)
     return StateKind(name, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of, machine=kind)
 
 

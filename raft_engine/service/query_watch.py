@@ -115,7 +115,9 @@ class QueryWatch:
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(self._pause_until - time.monotonic())
-            woken, leader, spent_s = self._results.watch(), self._leader(), 0.0
+            woken = self._results.watch()
+            leader = self._leader()
+            spent_s = 0.0
             if len(self._runs) > RUNS_MAX:
                 self._runs.clear()
             for data in sorted(self._waiting, key=lambda data: self._runs.get(hash(data), ())):  # the oldest run first
@@ -129,8 +131,11 @@ class QueryWatch:
 
     async def _answer(self, data: bytes) -> float:
         """Run a query if its result may have changed, and answer its callers. Return the time that this took."""
-        callers, applied = dict(self._waiting.get(data, {})), self._applied()
-        members, found, spent_s = outline_of(self._raft).membership.membership.nodes, None, 0.0
+        callers = dict(self._waiting.get(data, {}))
+        applied = self._applied()
+        members = outline_of(self._raft).membership.membership.nodes
+        found = None
+        spent_s = 0.0
         reply: Reply | Exception | None = None
         may_take_long = any(caller.may_take_long for caller in callers.values())
         clock = time.monotonic if may_take_long else time.thread_time  # an application's query may block
@@ -149,7 +154,8 @@ class QueryWatch:
                 reply = error
             self._running = None
             self._pause(spent_s * BUSY_PAUSE + (PAUSE_MIN_S if may_take_long else 0))
-        leader, applied = self._leader(), min(applied, self._applied())
+        leader = self._leader()
+        applied = min(applied, self._applied())
         for changed, caller in callers.items():
             if leader is None or leader != caller.leader or applied < caller.applied:  # a new engine replays the log
                 settle(changed, None)

@@ -51,7 +51,8 @@ def node_config_of(given: Arguments) -> NodeConfig:
     """
     if given.node_id not in given.members:
         raise ValueError(f"node {given.node_id} is not among the members {sorted(given.members)}")
-    node_id, base = NodeId(given.node_id), Path.cwd()
+    node_id = NodeId(given.node_id)
+    base = Path.cwd()
     members = {
         NodeId(member): address if isinstance(address, NodeAddress) else NodeAddress(address)
         for member, address in given.members.items()
@@ -99,7 +100,8 @@ def _accepted_risks(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
     Raises:
         ConfigError: The management endpoint is exposed, and the caller has not accepted that risk.
     """
-    exposure, endpoint = config.exposure, f"management={config.listen_management!r}"
+    exposure = config.exposure
+    endpoint = f"management={config.listen_management!r}"
     plaintext = f"{endpoint} can be reached from other machines, without encryption"
     anyone = f"every client that reaches {endpoint} has all permissions"
     if exposure.plaintext_management and not is_accepted:

@@ -31,7 +31,8 @@ def require_space(files: Files, directory: Path, size_bytes: int, written_bytes:
         SnapshotDeferred: Too little space would be left.
         OSError: The directory is gone.
     """
-    free, needed = files.free_bytes(directory), size_bytes + min(size_bytes + written_bytes, BULK_RESERVE_BYTES)
+    free = files.free_bytes(directory)
+    needed = size_bytes + min(size_bytes + written_bytes, BULK_RESERVE_BYTES)
     if free < needed:
         sizes = f"it needs {needed / 2**20:.1f} MiB of free disk space, and {free / 2**20:.1f} MiB are free"
         raise SnapshotDeferred(f"{sizes} (free some space on the node's disk, or enlarge it)")

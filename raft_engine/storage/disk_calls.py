@@ -59,8 +59,10 @@ class DiskCall:
             # This is Linux's id of a thread's CPU clock. `pthread_getcpuclockid` may crash for a thread that has ended.
             cpu_s = time.clock_gettime(~self._thread << 3 | 6)
             if cpu_s >= self._cpu_s + PROGRESS_S:
-                self._cpu_s, self._waited_ms = cpu_s, 0.0
-                self._writes, self._counted_at_ms = None, 0.0
+                self._cpu_s = cpu_s
+                self._waited_ms = 0.0
+                self._writes = None
+                self._counted_at_ms = 0.0
         if self._waited_ms >= self._counted_at_ms + WRITES_EVERY_MS:
             self._count_writes()
         return self._waited_ms
@@ -91,7 +93,8 @@ class RecordedFiles:
     """A stand-in for a `Files`, which makes each of its calls a `DiskCall` for `path`."""
 
     def __init__(self, files: object, path: Path) -> None:
-        self._files, self._path = files, path
+        self._files = files
+        self._path = path
 
     def __getattr__(self, name: str) -> Any:
         def call(*args: object, **options: object) -> object:

@@ -160,7 +160,8 @@ def _misplaced(path: Path, files: Files) -> tuple[str, Generations] | None:
     """
     if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         return None
-    generation, stored = read_generation(path, files), read_generations(path, files)
+    generation = read_generation(path, files)
+    stored = read_generations(path, files)
     return None if generation == stored.generation else (generation, stored)
 
 

@@ -33,7 +33,8 @@ def write_gradually(descriptor: int, is_urgent: Callable[[], bool]) -> None:
     Raises:
         SyncError: A write failed, and the system may have dropped its data.
     """
-    pacer, until = Pacer(factor_max=PAUSE_FACTOR_MAX), time.monotonic() + WITHIN_S
+    pacer = Pacer(factor_max=PAUSE_FACTOR_MAX)
+    until = time.monotonic() + WITHIN_S
     for end in range(STEP_BYTES, os.fstat(descriptor).st_size, STEP_BYTES):
         if is_urgent() or time.monotonic() > until:
             return

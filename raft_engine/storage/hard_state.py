@@ -98,7 +98,8 @@ class HardStateFile:
             stored = Generations(stored.generation)
         fields = asdict(_bounded(hard_state)) | asdict(stored)
         self._slots.write(_encoder.encode(_Owned(**fields, owner=self.owner) if self.owner else _Kept(**fields)))
-        self.value, self.generations = hard_state, stored
+        self.value = hard_state
+        self.generations = stored
 
     def forbid_restore(self, last: LogIndex) -> None:
         """Forbid restoring the retired log, before the current log gets an entry beyond the

@@ -128,7 +128,8 @@ class HeldFile:
 
     def close(self) -> None:
         with self._lock:
-            descriptor, self._descriptor = self._descriptor, None
+            descriptor = self._descriptor
+            self._descriptor = None
         if descriptor is not None:
             self._release(descriptor)
 
@@ -373,7 +374,8 @@ class SnapshotFiles:
                     require_space(self._files, self.directory, waiting_bytes, size)
                 self._files.pwrite(descriptor, b"".join(waiting), size)
                 size += waiting_bytes
-                waiting, waiting_bytes = [], 0
+                waiting = []
+                waiting_bytes = 0
             if size - synced >= WRITE_BEHIND_BYTES:
                 self._files.write_behind(descriptor)
                 synced = size
@@ -474,7 +476,8 @@ class SnapshotFiles:
 
     def _forget_receiving(self) -> None:
         if self._receiving is not None:
-            descriptor, self._receiving = self._receiving.descriptor, None
+            descriptor = self._receiving.descriptor
+            self._receiving = None
             self._files.close(descriptor)
 
     # --- reading ----------------------------------------------------------------------------------

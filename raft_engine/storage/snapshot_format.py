@@ -82,13 +82,16 @@ def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterat
     covered = _HEADER.pack(_MAGIC, version, 0, len(encoded_meta), 0)[:-4]
     header = covered + zlib.crc32(encoded_meta, zlib.crc32(covered)).to_bytes(4, "little") + encoded_meta
     yield header
-    size, running, count = len(header), zlib.crc32(header), 0
+    size = len(header)
+    running = zlib.crc32(header)
+    count = 0
     for chunk in _split(chunks):
         crc = zlib.crc32(chunk)
         prefix = _CHUNK.pack(len(chunk), crc)
         yield prefix + chunk
         running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
-        size, count = size + _CHUNK.size + len(chunk), count + 1
+        size = size + _CHUNK.size + len(chunk)
+        count = count + 1
     covered = _TRAILER.pack(_TRAILER_MARK, count, size + _TRAILER.size, 0)[:_TRAILER_CRC_AT]
     yield covered + zlib.crc32(covered, running).to_bytes(4, "little")
 
@@ -154,7 +157,9 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
 
 
 def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iterator[bytes]:
-    offset, running, count = len(header), zlib.crc32(header), 0
+    offset = len(header)
+    running = zlib.crc32(header)
+    count = 0
     end = (size or _SIZE_UNKNOWN) - _TRAILER.size
     while offset < end:
         prefix = read_at(offset, _CHUNK.size)
@@ -171,7 +176,8 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
             raise Damaged(f"checksum of snapshot chunk {count} does not match", path=path, offset=offset)
         yield chunk
         running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
-        offset, count = offset + _CHUNK.size + length, count + 1
+        offset = offset + _CHUNK.size + length
+        count = count + 1
     trailer = read_at(end, _TRAILER.size)
     if len(trailer) != _TRAILER.size:
         raise Damaged("the snapshot is cut short", path=path, offset=end)

@@ -368,7 +368,8 @@ class _Exploration(Generic[S, V]):
         journal: list[Step] = []
         state.journal = journal
         store = self._start(state, legal, where)
-        found, shown_at = self._subject.look(store), len(journal)
+        found = self._subject.look(store)
+        shown_at = len(journal)
         self._subject.close(store)
         for done in range(shown_at + 1):
             if done:

@@ -59,7 +59,8 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
 
     annotation = bare(annotation)
     cls: Any = get_origin(annotation) or annotation
-    arguments, count = get_args(annotation), chance.randrange(4) if depth > 0 else 0
+    arguments = get_args(annotation)
+    count = chance.randrange(4) if depth > 0 else 0
     if cls in _SAMPLES or cls is Literal:
         return chance.choice(_SAMPLES.get(cls, arguments))
     if cls in (Union, UnionType):

@@ -73,7 +73,8 @@ class FailureReport:
         return "\n".join(lines)
 
     def _schedule(self) -> list[str]:
-        small, failure = self.minimised, self.minimised.failure
+        small = self.minimised
+        failure = self.minimised.failure
         head = f"schedule        {_size(failure, small.schedule)}"
         if small.trials:
             proof = (
@@ -125,7 +126,8 @@ def explain(
     small = Minimised(schedule, failure, 0, is_minimal=False, took_s=0.0)
     if budget_s > 0:
         small = minimise(run, schedule, failure, budget_s)
-    recorder, nodes = Recorder(rows), set[NodeId]()
+    recorder = Recorder(rows)
+    nodes = set[NodeId]()
 
     def watch(node: SimNode, event: Notice, commands: list[Command], now: float) -> None:
         nodes.update(node.simulation.nodes)
@@ -142,7 +144,8 @@ def selection(schedule: Schedule, failure: SimulationFailed) -> str:
     """Return the options that select exactly the faults of `schedule`: `--without` or `--only`,
     whichever is shorter.
     """
-    left_out, kept = numbers(failure.left_out), numbers(failure.serials)
+    left_out = numbers(failure.left_out)
+    kept = numbers(failure.serials)
     if not failure.left_out:
         return ""
     if isinstance(schedule.without, AllBut) and len(kept) < len(left_out):

@@ -210,7 +210,9 @@ def _after(op: Op, before: LogView) -> LogView:
 def _mixed(seed: int) -> Iterator[Op]:
     """Yield random calls of the kinds that a node makes."""
     chance = random.Random(f"mixed {seed}")  # noqa: S311 (a script must be repeatable)
-    term, purged, last = 1, log_id(0, 0), 0
+    term = 1
+    purged = log_id(0, 0)
+    last = 0
     terms: list[int] = [0]
     for _ in range(12):
         match chance.choice(["append", "append", "append", "truncate", "purge", "vote", "reset", "reopen"]):

@@ -165,7 +165,8 @@ class _Search:
         failure = failure_of(self.run, schedule)
         if failure is None or failure.promise != self.failure.promise:
             return False
-        self.best, self.failure = schedule, failure
+        self.best = schedule
+        self.failure = failure
         self._cut_at_failure()
         return True
 

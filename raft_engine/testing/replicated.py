@@ -176,7 +176,8 @@ class _Run:
         state = self.cluster.nodes[1].raft_state
 
         def upgraded(value: object) -> object:
-            writer, reader = Writer(old.raft_state.names, Purpose.SNAPSHOT), Reader(state.names, renamed=state.renamed)
+            writer = Writer(old.raft_state.names, Purpose.SNAPSHOT)
+            reader = Reader(state.names, renamed=state.renamed)
             with contextlib.suppress(TypeError, ValueError, OverflowError):
                 writer.write(value)
                 read = next(reader.read(writer.finish()))
@@ -226,7 +227,8 @@ class _Run:
             return None
         method = self.chance.choice(methods)
         wanted = [name for name in sorted(method.parameters) if name in method.required or self.chance.random() < 0.5]
-        arguments, types = {}, method.types
+        arguments = {}
+        types = method.types
         for name in wanted:
             try:
                 given = examples.get(name)
@@ -285,7 +287,8 @@ def _shown(request: Request, outcome: object) -> object:
 
 def _reorder_sets(values: Any) -> None:
     """Give the sets in these values another order, as they would have in another process."""
-    todo, seen = [*values], set()
+    todo = [*values]
+    seen = set()
     while todo:
         value = todo.pop()
         if id(value) in seen or isinstance(value, type | FunctionType | ModuleType):

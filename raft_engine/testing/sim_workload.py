@@ -70,7 +70,8 @@ class WorkloadUsers:
 
     def write(self, node: SimNode | None = None) -> None:
         node = node or self._simulation.choose_node(self._leader, self._writing)
-        number, floor = len(self._data), self._floor
+        number = len(self._data)
+        floor = self._floor
         self._data.append(self._workload.command(number, self._writing))
         if node.engine is None:
             return
@@ -90,7 +91,9 @@ class WorkloadUsers:
 
     def read(self, node: SimNode | None = None) -> None:
         node = node or self._simulation.choose_node(self._leader, self._reading)
-        is_lease, floor, asked_at = self._reading.random() < 0.5, self._floor, self._simulation.now
+        is_lease = self._reading.random() < 0.5
+        floor = self._floor
+        asked_at = self._simulation.now
 
         def answered(outcome: Outcome) -> None:
             if not isinstance(outcome, ReadOutcome) or (is_lease and self._simulation.lease_is_void(asked_at)):

@@ -139,7 +139,8 @@ class Simulation(SimCluster):
         agree.
         """
         self.chaos.is_over = True
-        delay, fsync = min(self.faults.delay_ms_max, 20.0), min(self.faults.fsync_ms_max, 8.0)
+        delay = min(self.faults.delay_ms_max, 20.0)
+        fsync = min(self.faults.fsync_ms_max, 8.0)
         self.faults = replace(self.faults, delay_ms_max=delay, fsync_ms_max=fsync)
         self.network.cut.clear()
         self.note("heal", "")

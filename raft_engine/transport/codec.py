@@ -132,7 +132,8 @@ class FrameWriter:
             request = msgspec.structs.replace(request, entries=())
         body = _encoder.encode(request)
         room = FRAME_BYTES_MAX - HEADER_BYTES - len(body)
-        parts, records_bytes = [b""], 0
+        parts = [b""]
+        records_bytes = 0
         for entry in entries:
             record = entry.record
             if records_bytes and records_bytes + len(record) > room:

@@ -133,7 +133,8 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
             run("renew it", "raftctl cert node", node_id, "--renew"), "or use the tool that issued the certificate"
         )
     else:
-        reason, hint = "wrong_name", f"set tls.cert and tls.key on that node to the certificate and key of node {node_id}"
+        reason = "wrong_name"
+        hint = f"set tls.cert and tls.key on that node to the certificate and key of node {node_id}"
     return Explanation(reason, f"{address} is refused: {why}", hint)
 
 

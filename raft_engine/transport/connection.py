@@ -114,7 +114,8 @@ class Connection(asyncio.Protocol):
         frames = self._outgoing
         if not frames:
             return
-        self._outgoing, self._outgoing_bytes = [], 0
+        self._outgoing = []
+        self._outgoing_bytes = 0
         if self.is_open and self._transport:
             self._transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
 
@@ -142,7 +143,8 @@ class Connection(asyncio.Protocol):
         """
         self._reason = self._reason or reason
         self.is_open = False
-        self._outgoing, self._outgoing_bytes = [], 0
+        self._outgoing = []
+        self._outgoing_bytes = 0
         if self._transport:
             self._transport.abort()
 
@@ -214,7 +216,8 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_open = False
         self._transport = None
-        self._outgoing, self._outgoing_bytes = [], 0
+        self._outgoing = []
+        self._outgoing_bytes = 0
         self._rest = bytearray()
         on_lost = self.on_lost
         # These callbacks may refer to this object, and would keep it in memory.

@@ -91,7 +91,8 @@ def _authorities(loaded: LoadedTls) -> set[str]:
 
 def _rehearse(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLError | None:
     """Perform a handshake between two contexts in memory. Return why it fails, or None."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     sides = [
         client.wrap_bio(to_client, to_server),
         server.wrap_bio(to_server, to_client, server_side=True),
@@ -138,7 +139,8 @@ class NodeTls:
 
     def use(self, loaded: LoadedTls | None) -> None:
         """Use other settings for new connections."""
-        before, self.loaded = self.loaded, loaded
+        before = self.loaded
+        self.loaded = loaded
         if before is not None and loaded is not None and _authorities(before) - _authorities(loaded):
             self._verified.clear()
             self._trusted.clear()

@@ -278,7 +278,9 @@ class Link:
         self._established = True
         connection.frames_from_now_on(self.deliver, FRAME_BYTES_MAX)
         dialed = self._dialed[connection]
-        older, self.connection, self._made_with = self.connection, connection, dialed.tls
+        older = self.connection
+        self.connection = connection
+        self._made_with = dialed.tls
         dialed.settled.set_result("")
         if older is None:
             self.events.peer_connected(self.peer)

@@ -245,7 +245,8 @@ class Identity:
         return PeerHello(**own, wanted_node_id=wanted.node_id, wanted_incarnation=wanted.incarnation)
 
     def welcome(self) -> Welcome:
-        boots, kind = self.boots, self.kind.announced if self.kind else ""
+        boots = self.boots
+        kind = self.kind.announced if self.kind else ""
         names = (self.cluster, self.cluster_id())
         return Welcome(WIRE_VERSION, *names, *self.me, boots.mine, self.replaces(), boots.is_unconfirmed(), kind)
 

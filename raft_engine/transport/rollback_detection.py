@@ -137,7 +137,9 @@ class Boots:
         """
         if not lineage:
             return ""
-        newest, known, took_part = lineage[0], self._known.get(peer), self._took_part.get(peer)
+        newest = lineage[0]
+        known = self._known.get(peer)
+        took_part = self._took_part.get(peer)
         last = took_part or known
         if last is not None:
             why = why_not_descended(lineage, last, peer.node_id)

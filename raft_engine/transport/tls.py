@@ -142,7 +142,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Drop the callbacks of the handshake. They form a reference cycle, and the garbage
         collector hardly ever runs in a node.
         """
-        self._make, self._ready, self._closed = _nothing_more, TlsLayer.step, _nothing
+        self._make = _nothing_more
+        self._ready = TlsLayer.step
+        self._closed = _nothing
 
     def _refuse(self, error: Exception) -> None:
         """Abort a handshake. The other side must close first: if unread data were left, the kernel
@@ -158,7 +160,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._fail(error)
 
     def _fail(self, error: Exception) -> None:
-        failed, self._failed = self._failed, None
+        failed = self._failed
+        self._failed = None
         if failed is not None:
             failed(error)
 

@@ -51,7 +51,8 @@ def decode_records(buffer: bytes | memoryview) -> list[Entry]:
     entries: list[Entry] = []
     whole = bytes(buffer)
     view = memoryview(whole)
-    offset, end = 0, len(whole)
+    offset = 0
+    end = len(whole)
     while offset < end:
         if offset + HEADER_BYTES <= end:
             header: tuple[int, int, int, int, int, Term, NodeId, LogIndex] = _unpack_header(whole, offset)

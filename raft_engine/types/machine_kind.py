@@ -30,4 +30,5 @@ class MachineKind(enum.Enum):
     REPLICATED = (APPLICATION, (STORE, DATABASE, STORE_FORMAT))
 
     def __init__(self, mark: str, refuses: tuple[str, ...]) -> None:
-        self.mark, self.refuses = mark, refuses
+        self.mark = mark
+        self.refuses = refuses

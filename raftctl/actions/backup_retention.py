@@ -71,7 +71,8 @@ class Retention(NamedTuple):
         dates = [_time(each.about.taken_at) for each in stored]
         # If this machine's clock is ahead, it must not make all other backups look old.
         now = min([now, *(date for each, date in zip(stored, dates, strict=True) if date and each.path == saved)])
-        first, following = len(stored), now
+        first = len(stored)
+        following = now
         for position, date in reversed(list(enumerate(dates))):
             if date is not None and date <= now:  # a backup dated in the future takes the date of the next one
                 following = date

@@ -205,10 +205,13 @@ class Saver:
             done = self._completed(part, source, is_resumed=is_resumed)
             if done is not None:
                 break
-            begun, is_resumed, observed = None, False, self._session.observe()
+            begun = None
+            is_resumed = False
+            observed = self._session.observe()
         summary, final = done
         self._drop(source)
-        about, leader = summary.about, observed.leader
+        about = summary.about
+        leader = observed.leader
         has_all = not is_resumed or (leader is not None and index_of(leader.last_log) <= about.last_log_id.index)
         recording = record(self._session, summary, str(final.absolute()))
         removed, others = self._pruned(target, about, final, plan, [] if recording.failure else plan.removed)
@@ -290,7 +293,8 @@ class Saver:
         removed: list[Path] = []
         if not target.is_directory:
             return removed, {}
-        name, cluster_id = about.cluster, about.cluster_id
+        name = about.cluster
+        cluster_id = about.cluster_id
         try:
             if planned:
                 still = set(target.expendable(name, cluster_id, plan.keep, plan.forget, saved=saved, current=about.current))
@@ -409,7 +413,8 @@ class Saver:
         self._failed[node] = error
 
     def _made_by(self, node: int) -> Source:
-        client, deadline = self._session.engine, self._session.deadline
+        client = self._session.engine
+        deadline = self._session.deadline
         begun = client.begin_backup(
             node, stale=self._stale, wait_s=deadline.server_wait_s(1.0), skip_damaged=self._skip_damaged
         )
@@ -458,7 +463,9 @@ class Saver:
 
     def _rest(self, source: Source, begin: int) -> Iterator[BackupPart]:
         """Yield the parts of the backup from byte `begin` on. A failed request for a part is retried a few times."""
-        part, count, tries = source.first, FIRST_BYTES, 0
+        part = source.first
+        count = FIRST_BYTES
+        tries = 0
         while part.sha256 is None or begin < part.size_bytes:
             asked_at = time.monotonic()
             try:

@@ -264,7 +264,8 @@ class PartFile:
             CtlError: `target_failed` if there is too little space.
         """
         status = os.statvfs(self.path.parent)
-        free, missing = status.f_bavail * status.f_frsize, size_bytes - self.size
+        free = status.f_bavail * status.f_frsize
+        missing = size_bytes - self.size
         if status.f_blocks and free < missing + _FREE_BYTES_MIN:  # some network file systems report no size
             raise _failed(
                 self.path.parent, f"has {human_bytes(free)} free, but the backup needs {human_bytes(missing)}", _FULL
@@ -276,7 +277,8 @@ class PartFile:
             view = memoryview(data)
             while view:
                 count = os.pwrite(self._descriptor, view[: WRITE_BEHIND_BYTES - self._unwritten], self.size)
-                view, self.size = view[count:], self.size + count
+                view = view[count:]
+                self.size = self.size + count
                 self._unwritten = (self._unwritten + count) % WRITE_BEHIND_BYTES
                 if not self._unwritten:
                     write_behind(self._descriptor)

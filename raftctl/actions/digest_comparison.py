@@ -195,7 +195,8 @@ def _to_rebuild(observed: Observation, node: int) -> Hint:
 
 def _why_skipped(observed: Observation, node: int) -> str:
     """Return why a node is not asked, or an empty string. A node that has halted would never reach the entry."""
-    report, status = observed.report(node), observed.status(node)
+    report = observed.report(node)
+    status = observed.status(node)
     if status and status.is_damaged and status.out_of_service and index_of(status.applied) < index_of(status.committed):
         return "is out of service, and has not applied its log"
     if status and status.has_alarm("snapshot_rejected") and observed.stall(node):

@@ -151,7 +151,8 @@ def _purge_log(observed: Observation, node: int, asked: int) -> Meaning:
 
 
 def _transfer_leader(observed: Observation, to: int) -> Meaning:
-    leader, lag = observed.leader_id, observed.lag(to) or 0
+    leader = observed.leader_id
+    lag = observed.lag(to) or 0
     remains = f"if node {to} does not take over in time, node {leader} remains leader"
     return Meaning(
         effect=[] if leader is None else [remains],
@@ -210,7 +211,8 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
             1, Case(f"if node {fails} fails during the change", quorum.joint_count(observed, voters, without=[fails]))
         )
         cases.append(Case(f"if node {fails} fails afterwards", quorum.count(observed, voters=voters, without=[fails])))
-    joined, left = sorted(set(voters) - before), sorted(before - set(voters))
+    joined = sorted(set(voters) - before)
+    left = sorted(before - set(voters))
     back: Hint = Command("member demote", joined[0]) if joined else ""
     if left:
         again = "add it again as a learner, then" if isinstance(action.requested, requests.RemoveMember) else ""

@@ -194,7 +194,8 @@ class KeyWriter:
             while after is not None:
                 part = until_decided(session, ask)
                 session.changes.command = ""
-                self.deleted, after = self.deleted + part.deleted, part.next
+                self.deleted = self.deleted + part.deleted
+                after = part.next
                 yield part.kept
         except CtlError as error:
             if error.status not in _NO_SUCH_ROUTE:
@@ -238,7 +239,8 @@ class KeyWriter:
         split a batch that is larger than a proxy allows.
         """
         request_id = secrets.token_hex(16)
-        change, client = batch[0], self._session.engine
+        change = batch[0]
+        client = self._session.engine
         if len(batch) == 1 and change.value is not None and change.json_bytes > _BATCH_BYTES_MAX:
             revision = change.revision
             send = partial(client.kv_put, change.key, change.value, revision=revision, create=revision is None)
@@ -269,7 +271,8 @@ def _batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
     for change in changes:
         if batch and (size + change.json_bytes > _BATCH_BYTES_MAX or len(batch) == _BATCH_KEYS_MAX):
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
         batch.append(change)
         size += change.json_bytes
     if batch:

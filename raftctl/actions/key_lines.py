@@ -127,7 +127,8 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
     Raises:
         CtlError: `usage` with the first invalid line; `target_failed` if there is no temporary space.
     """
-    database, lines = sqlite3.connect(""), _lines(stream, name)
+    database = sqlite3.connect("")
+    lines = _lines(stream, name)
     seen = seen or Completeness()
     try:
         database.execute("CREATE TABLE lines(key BLOB PRIMARY KEY, number INTEGER, value BLOB)")

@@ -109,7 +109,8 @@ def pages(
         if not ahead or page is None:
             work()
         page = coming.result()
-        after, limit = page.next, limit and limit - len(page.rows or page.keys)
+        after = page.next
+        limit = limit and limit - len(page.rows or page.keys)
     if page is not None:
         yield page
 

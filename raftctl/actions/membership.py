@@ -112,7 +112,8 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
     is_follower = observed.role(node) == Role.VOTER and not observed.leads(node)
     if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses contact with the follower at once
         measured = f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}"
-        holds, wanted = has_quorum_without(observed, node), "a quorum without that node"
+        holds = has_quorum_without(observed, node)
+        wanted = "a quorum without that node"
         anyway = "if writes may stop until the node has moved, add --override quorum-without-target"
         hint = Advice("check the address", anyway)
         rules = [finding("quorum-without-target", holds, measured, wanted, hint=hint, overridable=True)]
@@ -138,7 +139,8 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
         check_member(observed, node)
     membership = observed.membership
     lags = [lag for node in nodes if node not in membership.voters and (lag := observed.why_behind(node, LAG_MAX))]
-    learners, wanted = are("learner", membership.learners), node_list(nodes, "is a learner", "are learners")
+    learners = are("learner", membership.learners)
+    wanted = node_list(nodes, "is a learner", "are learners")
     progress = "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up"
     rules = [
         finding("target-learner", {*nodes} <= {*membership.members}, learners, wanted, hint=Command("member add", HOST)),
@@ -224,7 +226,8 @@ def _change(
     more: Sequence[Hint],
 ) -> Action:
     leader = leader_of(session, observed)
-    before, after = count(observed, voters=observed.membership.voters), count(observed, voters=voters)
+    before = count(observed, voters=observed.membership.voters)
+    after = count(observed, voters=voters)
     findings = [has_leader(observed), config_settled(observed, None), *rules]
     changes = set(voters) != set(observed.membership.voters)
     if changes:

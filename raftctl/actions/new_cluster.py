@@ -76,7 +76,8 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     first = begun[0] if begun else next(iter(members))
     memberships = [status.membership for status in statuses.values() if status.cluster_id == ids[first]]
     voters = max(memberships, key=lambda membership: membership.order).voters if memberships else ()
-    cluster, others = printable(statuses[first].cluster), sorted(members.keys() - {first, *voters})
+    cluster = printable(statuses[first].cluster)
+    others = sorted(members.keys() - {first, *voters})
     doing = "finish restoring" if begun else "create"
     findings = member_rules(members, statuses, ids[first], file)
     signs = SignsOfLife() if begun else _neighbours(session, summary, members)
@@ -133,7 +134,8 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
     credentials is not polled again.
     """
     urls = [address.management for address in members.values()]
-    client, starting = session.engine_at(urls), Starting(session)
+    client = session.engine_at(urls)
+    starting = Starting(session)
     answers = client.statuses_at(urls)
     while True:
         statuses = {
@@ -237,7 +239,8 @@ def upload_backup(session: Session, plan: RestorePlan) -> Observation:
 def _send(session: Session, plan: RestorePlan, file: BinaryIO) -> str:
     size = file.seek(0, 2)
     file.seek(max(size - _CHECKSUM_BYTES, 0))
-    offset, data = 0, b""
+    offset = 0
+    data = b""
     if file.read() != plan.checksum:
         raise usage(f"{plan.file} has changed since it was read; nothing was sent", "repeat this command")
     with session.output.progress("sending the backup") as bar:

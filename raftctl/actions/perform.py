@@ -69,7 +69,8 @@ def approve(session: Session, *plans: Plan) -> bool:
 
 def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     """Check the caller's role on the nodes that act. For a plan without a node, check the role on the leader."""
-    role, seen = ROLES.get(plans[0].name), session.seen
+    role = ROLES.get(plans[0].name)
+    seen = session.seen
     if role is not None and seen is not None:
         nodes = {plan.node or (seen.view.node_id if seen.view else 0) for plan in plans}
         check_role(session, role, [node for node in sorted(nodes) if seen.status(node) is not None], plans[0].what)
@@ -188,7 +189,8 @@ def by_default(session: Session, observed: Observation, chosen: int) -> int:
     """Return the node for a command without `--node`. Warn if the only endpoint belongs to a different
     node.
     """
-    endpoints, address = session.settings.endpoints, observed.membership.nodes.get(chosen)
+    endpoints = session.settings.endpoints
+    address = observed.membership.nodes.get(chosen)
     if len(endpoints) == 1 and address is not None and host_and_port(address.management) != host_and_port(endpoints[0]):
         session.output.warn(
             f"this command acts on node {chosen}: --endpoint only finds the cluster, and --node N selects a node"
@@ -354,7 +356,8 @@ def _effect_text(reply: ActionReply) -> str | None:
         text = f"acknowledged by {node_list(acked)}" if acked else "acknowledged by no other node"
         silent = effective.get("not_acked_by")
         return f"{text}, not by {listed(silent)}" if isinstance(silent, list) and silent else text
-    voters, learners = effective.get("voters"), effective.get("learners")
+    voters = effective.get("voters")
+    learners = effective.get("learners")
     if reply.action == "set_address" and {"id", "raft", "management"} <= reply.requested.keys():
         moved = reply.requested
         return f"node {moved['id']} has the addresses {moved['raft']} and {moved['management']}"

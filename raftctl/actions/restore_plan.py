@@ -131,7 +131,9 @@ class Planner:
             CtlError: `damaged` if the backup is damaged; `key_not_found` if the backup lacks a key that was
                 named.
         """
-        about, request, keys = self._backup.about, self._request, self._keys
+        about = self._backup.about
+        request = self._request
+        keys = self._keys
         for change in differences(self._saved(), self._present()):
             fate = fate_of(change, request, self._history, about.last_log_id.index)
             if fate is not None:
@@ -142,7 +144,8 @@ class Planner:
             names = printable(b", ".join(sorted(self._not_in_backup)).decode("utf-8", "backslashreplace"))
             hint = Advice("check the spelling", Command("backup list", FILE), "or try another backup")
             raise CtlError("key_not_found", f"the backup has no key {names}", hint=hint)
-        effect, remarks = self._effect(), self._remarks()
+        effect = self._effect()
+        remarks = self._remarks()
         parts = [f"write {counted(effect.written, 'key')}"] if effect.written or not effect.deleted else []
         parts += [f"delete {counted(effect.deleted, 'key')}"] if effect.deleted else []
         return RestorePlan(
@@ -169,7 +172,8 @@ class Planner:
         )
 
     def _effect(self) -> Effect:
-        request, replaced = self._request, self._keys[Fate.REPLACED].count
+        request = self._request
+        replaced = self._keys[Fate.REPLACED].count
         is_most = replaced >= _MANY_KEYS and 2 * replaced > (self._backup.summary.keys or 0)
         return Effect(
             written=self._keys[Fate.ADDED].count + replaced,
@@ -242,7 +246,8 @@ class Planner:
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:
     """Yield the differences between two sequences of rows that are both sorted by key."""
-    old, now = next(wanted, None), next(present, None)
+    old = next(wanted, None)
+    now = next(present, None)
     while old is not None or now is not None:
         if now is None or (old is not None and old.key < now.key):
             assert old is not None
@@ -254,4 +259,5 @@ def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Chang
         else:
             if old.value != now.value:
                 yield Change(old.key, old.value, now.revision, old.revision)
-            old, now = next(wanted, None), next(present, None)
+            old = next(wanted, None)
+            now = next(present, None)

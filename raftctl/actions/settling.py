@@ -36,7 +36,8 @@ class Settling:
         self._short, self._long = (
             Deadline(min(most_s, one)) for one in (TRANSIENT_S, max(_STALL_S, _ELECTIONS * election_s))
         )
-        self._output, self._is_noted = session.output, False
+        self._output = session.output
+        self._is_noted = False
 
     def again(self, observed: Observation) -> bool:
         """Wait a moment, and return whether the caller should poll again."""

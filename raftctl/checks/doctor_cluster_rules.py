@@ -187,7 +187,8 @@ def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _term_churn(facts: DoctorInput) -> Iterator[Diagnosis]:
-    before, now = facts.before.term, facts.now.term
+    before = facts.before.term
+    now = facts.now.term
     if facts.has_two_polls and now > before:
         evidence = f"the term increased from {before} to {now} during this check: elections are in progress"
         yield Diagnosis(Severity.WARN, evidence, Command("watch", kind=["leader", "term"]))

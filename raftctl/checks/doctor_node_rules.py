@@ -302,7 +302,8 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence = f"has {since} entries since its last snapshot, and a restart would apply them all again"
             fix = Command("trigger snapshot", node=status.node_id)
             yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
-        end, purged = index_of(status.snapshot), index_of(status.purged)
+        end = index_of(status.snapshot)
+        purged = index_of(status.purged)
         if end - purged > LOG_ENTRIES_MAX:
             evidence = f"keeps {end - purged} log entries that a snapshot covers"
             fix = Command("purge-log", upto=end, node=status.node_id)

@@ -130,7 +130,8 @@ def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
-    leader, required = observed.leader, "a leader with all data"
+    leader = observed.leader
+    required = "a leader with all data"
     if leader is None:
         return finding("snapshot-or-log", False, "no node leads", required)
     others = [observed.status(node) for node in observed.membership.voters if node != target]

@@ -329,7 +329,8 @@ def _fork(report: Report, chosen: Report) -> int | None:
     """Return the first index at which a survivor's log differs from the chosen log, or None if the logs agree."""
     if report.log is None or chosen.log is None:
         return None
-    theirs, ours = report.log, chosen.log
+    theirs = report.log
+    ours = chosen.log
     first = max((theirs.purged or BEFORE_LOG).index, (ours.purged or BEFORE_LOG).index) + 1
     upto = min((theirs.last or BEFORE_LOG).index, (ours.last or BEFORE_LOG).index)
     starts = {first, *(run.first_index for log in (theirs, ours) for run in log.runs)}
@@ -353,7 +354,8 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
     Args:
         signs: What runs at the addresses of the cluster's members and at the context's endpoints.
     """
-    configuration, sound = choice.configuration, choice.sound
+    configuration = choice.configuration
+    sound = choice.sound
     left = [
         f"{_left(config, sound)} of {len(config)} voters {by_count(_left(config, sound), 'is', 'are')} left, {majority(len(config))} needed"
         for config in configuration.configs
@@ -423,7 +425,8 @@ def _state_rules(choice: Choice) -> list[Finding]:
 
 
 def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:
-    rule, required = "lost-silent", "no lost node is running"
+    rule = "lost-silent"
+    required = "no lost node is running"
     if answering:
         hint = "a node that answers is not lost: stop it, and pass its report"
         return finding(rule, False, node_list(answering, "answers", "answer"), required, hint=hint)
@@ -449,7 +452,8 @@ def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
     """Return the rule that forbids a second recovery. Nodes of 0.2.0 do not report which cluster they
     continue.
     """
-    rule, required = "not-recovered", "the cluster has not been recovered already"
+    rule = "not-recovered"
+    required = "the cluster has not been recovered already"
     urls = {address.management for address in choice.configuration.nodes.values()}
     for url, status in signs.statuses.items():
         is_in_its_place = url in urls and status.cluster == choice.cluster and has_predecessor(status.term)

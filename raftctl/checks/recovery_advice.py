@@ -177,7 +177,8 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     emptied = f"stop node {node}, move its data directory away, and start the node with an empty directory"
     if observed.pod(node):
         emptied = f"give node {node} an empty volume ({pods.REBUILD})"
-    readmit, status = to_readmit(observed.membership, node), observed.status(node)
+    readmit = to_readmit(observed.membership, node)
+    status = observed.status(node)
     if node not in observed.membership.voters or status is None:
         return Advice(emptied, "then", readmit)
     # Without an alarm, a person may have wiped the node by hand, and its vote is kept.
@@ -308,7 +309,8 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     """Return how a voter that answers and has its data directory can count towards the quorum again.
     `doctor` may have no separate finding about the voter, because the finding about a run replaces it.
     """
-    node, why = status.node_id, observed.absence(status.node_id)
+    node = status.node_id
+    why = observed.absence(status.node_id)
     if status.fatal is not None:
         return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"
     if status.stopped:

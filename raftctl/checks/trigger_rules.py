@@ -234,7 +234,8 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
     """Return why a node is certain to refuse a trigger. `pre_vote` is true for an election with a
     pre-vote.
     """
-    node, leader = status.node_id, observed.leader
+    node = status.node_id
+    leader = observed.leader
     if status.stopped or status.fatal is not None:
         measured = f"the engine of node {node} is not running"
         return [finding("target-runs", False, measured, "a running engine", hint=see("doctor"))]

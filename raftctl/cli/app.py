@@ -155,7 +155,8 @@ def _help(
     ] = None,
 ) -> None:
     """Show help for a command or a topic."""
-    words, context = command or [], typer_context.find_root()
+    words = command or []
+    context = typer_context.find_root()
     if words == ["cli"]:
         page = reference(whole_tree(), context)
     elif len(words) == 1 and words[0] in TOPICS:

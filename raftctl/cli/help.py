@@ -169,7 +169,8 @@ def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[
     An unlisted group, such as `snapshot`, has commands of its own, and is offered if nothing else fits.
     The common options would bury a command's own options, so they are offered once a letter is typed.
     """
-    is_etcd, rows = _names_etcd(ctx), {one.rpartition(" ")[2]: one for one in subcommands(_path(ctx))}
+    is_etcd = _names_etcd(ctx)
+    rows = {one.rpartition(" ")[2]: one for one in subcommands(_path(ctx))}
     unlisted = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.NEVER}
     if is_etcd:
         foreign = {name for name, path in rows.items() if not works_on_etcd(path)}
@@ -209,7 +210,8 @@ def is_for_etcd(ctx: Any) -> bool:
 def _names_etcd(ctx: Any) -> bool:
     """Whether the command line, or the current context, is for an etcd cluster."""
     words = ctx.meta.get(_WORDS, ())
-    engine, context = _values_of(("--engine",), words), _values_of(("--context", "-c"), words)
+    engine = _values_of(("--engine",), words)
+    context = _values_of(("--context", "-c"), words)
     try:
         flags = Flags(
             engine=Engine(engine[-1].lower()) if engine else None,
@@ -233,7 +235,8 @@ def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
 
 def _write_text(ctx: Any, formatter: Any) -> bool:
     """Write the description of a command on etcd, and return whether the command has a separate description for etcd."""
-    path, text = _path(ctx), _page(ctx).text
+    path = _path(ctx)
+    text = _page(ctx).text
     if is_for_etcd(ctx) and not works_on_etcd(path):
         text = f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
     if text:
@@ -253,7 +256,8 @@ def _as_typed(piece: str) -> str:
 
 def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
     sections: dict[str, Rows] = {"Arguments": [], "Options": []}
-    page, unsupported = _page(ctx), unsupported_options(_path(ctx), on_etcd=is_for_etcd(ctx))
+    page = _page(ctx)
+    unsupported = unsupported_options(_path(ctx), on_etcd=is_for_etcd(ctx))
     for parameter in command.get_params(ctx):
         record = parameter.get_help_record(ctx)
         if record is None or (_is_common(parameter) and not (parameter.name == TIMEOUT_NAME and own_timeout(command))):

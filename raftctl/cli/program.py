@@ -117,7 +117,8 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
     if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
         meant = EQUIVALENTS.get(f"{path} {wanted[1]}".lstrip())
         if meant is not None:  # Typer's guess goes by spelling, and may name the opposite
-            message, hint = _GUESS.sub("", message), meant
+            message = _GUESS.sub("", message)
+            hint = meant
     message = _with_user_masked(message, arguments)
     current.session.output.error(CtlError("usage", " ".join(message.split()), hint=hint))
     return ExitCode.USAGE

@@ -283,7 +283,8 @@ class HttpClusterClient:
             stale: The node does not ask a quorum.
             skip_damaged: The backup holds only the node's intact keys.
         """
-        query, body = f"?wait={_duration(wait_s)}", {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
+        query = f"?wait={_duration(wait_s)}"
+        body = {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
         with ignoring("not_found"):  # version 0.2 has only `/v1/backup`
             return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
         return self._call(node, "POST", f"/v1/backup{query}", models.BackupReply, body, wait_s=wait_s)

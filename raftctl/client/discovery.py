@@ -96,7 +96,8 @@ class Discovery:
             return self.observe(full_timeout_for=full_timeout_for)
         via = self._through_balancers(answers)
         members = _members(answers.values())
-        homes, found = _ids_by_url(members), _found(answers.values())
+        homes = _ids_by_url(members)
+        found = _found(answers.values())
         needless = [url for url, node_id in homes.items() if node_id in found and url not in self.endpoints]
         answers = {url: answer for url, answer in answers.items() if url not in needless or not _is_silent(answer)}
         self._add_to_inventory(members)
@@ -293,7 +294,8 @@ class Discovery:
         while any(matters(url) for url in asked if url not in answers) and (came := asking.next()) is not None:
             answers[came[0]] = self._answer(came[1], came[0])
             own = _reject_foreign(answers, self.identity.meant).values()
-            members, found = _ids_by_url(_members(own)), _found(own)
+            members = _ids_by_url(_members(own))
+            found = _found(own)
             homes = members or (self.identity.former_members if found else {})  # an empty node may have lost its disk
             more = [url for url in homes if url not in asked and matters(url)]
             asking.add(more)

@@ -126,7 +126,8 @@ class Http:
             raise self._out_of_time(method, url)
         all_headers = self._headers(url, headers) | ({} if method == "GET" else self._audit_headers(url))
         timeout_s = self.request_timeout_s if within_s is None else within_s
-        connect_timeout_s, timeout_s = min(timeout_s, left_s), min(timeout_s + wait_s, left_s)
+        connect_timeout_s = min(timeout_s, left_s)
+        timeout_s = min(timeout_s + wait_s, left_s)
         cut_by = self.deadline.option if self._is_cut_short(url, timeout_s, left_s) else None
         tls = None if is_plain(url) else self._context
         begun = time.monotonic()

@@ -45,7 +45,8 @@ class ProgressSampler:
 
     def observe(self, poll: Callable[[], Observation]) -> Observation:
         """Return a poll with both fields. One poll shows no progress, so the first is repeated while a member lags."""
-        begun_ms, is_first = time.monotonic() * 1000, not self._waits
+        begun_ms = time.monotonic() * 1000
+        is_first = not self._waits
         observed = poll()
         leader = observed.leader
         if leader is None or leader.waiting_ms:

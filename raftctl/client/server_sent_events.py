@@ -30,12 +30,15 @@ def parsed(pieces: Iterable[bytes]) -> Iterator[RawEvent]:
     Raises:
         ValueError: A line is too long.
     """
-    event_id, kind, data = "", "message", bytearray()
+    event_id = ""
+    kind = "message"
+    data = bytearray()
     for line in _lines(pieces):
         if not line:
             if data:
                 yield RawEvent(event_id, kind, bytes(data))
-            kind, data = "message", bytearray()
+            kind = "message"
+            data = bytearray()
             continue
         field, _, value = line.partition(b":")
         value = value.removeprefix(b" ")

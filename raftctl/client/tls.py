@@ -62,7 +62,8 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
     """
     with as_config_error():
         own = read_credentials(files.cert, files.key, files.cacert)
-    now, found = time.time(), []
+    now = time.time()
+    found = []
     if files.cert is not None:
         path = own.path(now)
         found += [(f"{files.cert}", files.cert, path.own)]

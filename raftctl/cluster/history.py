@@ -233,7 +233,8 @@ def _election(line: _Line) -> Event:
 
 
 def _members(line: _Line) -> Event:
-    before, now = {*line.voters_before, *line.learners_before}, {*line.voters, *line.learners}
+    before = {*line.voters_before, *line.learners_before}
+    now = {*line.voters, *line.learners}
     changes = {
         "added as learner": set(line.learners) - before,
         "promoted": set(line.voters) - set(line.voters_before),

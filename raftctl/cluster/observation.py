@@ -288,7 +288,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
         "Just" is half the longest election timeout: several heartbeats, and less than a failure takes to show.
         """
-        leader, target = self.leader, self.replication(node_id)
+        leader = self.leader
+        target = self.replication(node_id)
         if leader is None or target is None or target.state != Flow.REPLICATE or self.absence(node_id) is not Absence.SILENT:
             return False
         is_recent = (
@@ -316,7 +317,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         A new leader measures from zero, so a follower that reports a stalled disk is stalled as soon as an
         entry waits for it. The alarm alone is not enough: the file that hangs may be one that no write needs.
         """
-        leader, own = self.leader, self.status(node_id)
+        leader = self.leader
+        own = self.status(node_id)
         says_so = own is not None and own is not leader and own.has_alarm("disk_stalled")
         if leader is None or not (node_id in leader.stalled_members or (says_so and leader.waiting_ms.get(node_id))):
             return ""
@@ -408,10 +410,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         The URL is outdated if the node advertises a different URL, and was not reached at the URL in the
         membership. A tunnel or a balancer changes neither the stored nor the advertised URL.
         """
-        known, report = self.membership.nodes.get(node_id), self.report(node_id)
+        known = self.membership.nodes.get(node_id)
+        report = self.report(node_id)
         if known is None or report is None or report.status is None:
             return None
-        stored, own = host_and_port(known.management), host_and_port(report.status.advertised.management)
+        stored = host_and_port(known.management)
+        own = host_and_port(report.status.advertised.management)
         if stored is None or own is None or stored == host_and_port(report.management):
             return None
         return known.management if _are_apart(f"{stored[0]}:{stored[1]}", f"{own[0]}:{own[1]}") else None
@@ -493,7 +497,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def progress(self, node_id: int) -> tuple[int, ...]:
         """Return values that grow while a node catches up. The node is stuck if none of the values grows."""
-        status, replication = self.status(node_id), self.replication(node_id)
+        status = self.status(node_id)
+        replication = self.replication(node_id)
         restoring = status.restoring if status is not None else None
         return (
             index_of(replication.matching) if replication is not None else 0,

@@ -93,7 +93,8 @@ def candidates(observed: Observation, *, voters: Ids | None = None, without: Ids
 
 
 def _candidate(observed: Observation, node: int, sets: Collection[Ids], electors: Ids) -> Candidate:
-    status, absence = observed.status(node), observed.absence(node)
+    status = observed.status(node)
+    absence = observed.absence(node)
     if absence is Absence.RECOVERING:
         return Candidate(node, False, (), "is recovering, and does not campaign until it has caught up")
     if status is None or absence is not None:

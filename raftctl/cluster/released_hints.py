@@ -24,9 +24,11 @@ def steps_in(hint: str) -> Iterator[tuple[str, list[str]]]:
         if found is None:
             yield clause, []
             continue
-        before, after = clause[: found.start()].rstrip(" :,"), clause[found.end() :]
+        before = clause[: found.start()].rstrip(" :,")
+        after = clause[found.end() :]
         if after.startswith(" "):  # the command is the subject, as in "raftctl doctor finds the cause"
-            before, after = ", ".join(filter(None, (before, f"this{after}"))), ""
+            before = ", ".join(filter(None, (before, f"this{after}")))
+            after = ""
         yield before, found[0].split()
         yield from steps_in(after.lstrip(" ,"))
 

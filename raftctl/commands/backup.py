@@ -246,7 +246,8 @@ def list_keys(
     with opened(file) as (stream, name):
         backup = BackupFile(stream, name)
         backup.require_keys()
-        committed, has_unconfirmed = backup.about.committed or backup.about.last_log_id, False
+        committed = backup.about.committed or backup.about.last_log_id
+        has_unconfirmed = False
         if session.output.for_people:
             session.output.raw(b"%12s  %9s  %s\n" % (b"REVISION", b"BYTES", b"KEY"))
         for row in backup.rows():

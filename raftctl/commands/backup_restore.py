@@ -57,7 +57,8 @@ def restore(
         restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
         return
     if file is None or not member:
-        onto_empty, into_running = Command("backup restore", FILE, member=URL), Command("backup restore-keys", help=True)
+        onto_empty = Command("backup restore", FILE, member=URL)
+        into_running = Command("backup restore-keys", help=True)
         hint = Advice("for empty nodes", onto_empty, "for a running cluster", into_running)
         raise usage(f"missing {'option --member' if file else 'argument FILE'}", hint)
     require_file(file)

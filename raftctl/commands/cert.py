@@ -101,7 +101,8 @@ def node(
     If a machine has moved, pass its new address and --renew. raftctl also updates your local copy of the
     machine's node.toml, and prints the remaining steps.
     """
-    shared, typed = [_host(text) for text in host or []], list(map(_parse_node, nodes))
+    shared = [_host(text) for text in host or []]
+    typed = list(map(_parse_node, nodes))
     folder = folder_at(session, directory)
     with folder.together():
         machines = machines_of(folder) if renew and (folder.machines or context_of(folder)) else {}

@@ -25,7 +25,8 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
     Raises:
         CtlError: The context belongs to another cluster, or none can be derived.
     """
-    settings, flags = session.settings, session.flags
+    settings = session.settings
+    flags = session.flags
     if flags.endpoint:
         return
     if flags.context:

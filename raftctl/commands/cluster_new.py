@@ -84,7 +84,8 @@ def new(
     if renew == bool(hosts):
         example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
         raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
-    machines, client = [parse_machine(text) for text in hosts or []], wanted_client(admin, days, "admin")
+    machines = [parse_machine(text) for text in hosts or []]
+    client = wanted_client(admin, days, "admin")
     check_distinct(machines)
     folder = folder_at(session, directory, new=name)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
@@ -187,7 +188,8 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
     """
     if not present:
         return set()
-    context, urls = context_of(folder), list({one.url for one in machines_in_use(folder)})
+    context = context_of(folder)
+    urls = list({one.url for one in machines_in_use(folder)})
     certificate = folder.certificate(admin.stem)
     flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if certificate.exists() else None)
     flags = Flags(context=context[0]) if context else flags

@@ -83,7 +83,8 @@ def _bind_context(session: Session) -> None:
     """Bind a context that has no cluster yet to the new cluster, so that `cluster new` knows the
     cluster even while its nodes are down.
     """
-    name, entry = session.settings.context_name, session.settings.context
+    name = session.settings.context_name
+    entry = session.settings.context
     if name and entry and session.settings.endpoints_are_of_context and not entry.cluster_id and recall(name) is None:
         answers = session.engine.statuses_at(session.settings.endpoints)
         formed = {url: one for url, one in answers.items() if isinstance(one, NodeStatus) and one.cluster_id}

@@ -228,7 +228,8 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     """
     settings = session.settings
     found = session.ports_of_bare_hosts()
-    flags, is_plain = session.flags, settings.endpoints[0].startswith("http:")
+    flags = session.flags
+    is_plain = settings.endpoints[0].startswith("http:")
     is_kept = is_plain or flags.cacert or flags.cert  # otherwise only the full URL records that the endpoint uses https
     return tuple(
         url if url not in found else settings.bare_hosts[url] if len(found[url]) > 1 and is_kept else found[url][0]

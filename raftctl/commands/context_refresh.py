@@ -25,9 +25,11 @@ def refresh(session: Session) -> None:
     context's credentials, pass --cacert, --cert, --key or --token-file. They are saved only if they work.
     All other settings stay.
     """
-    name, entry = session.settings.context_name, session.settings.context_or_none
+    name = session.settings.context_name
+    entry = session.settings.context_or_none
     if session.flags.endpoint:
-        remove, add = Command("context remove", NAME), Command("context add", NAME, endpoint=URL)
+        remove = Command("context remove", NAME)
+        add = Command("context add", NAME, endpoint=URL)
         advice = Advice(Advice("leave out --endpoint"), "if no endpoint of the context answers", remove, "then", add)
         raise usage("--endpoint replaces the context, so there is none to refresh", advice)
     if name is None or entry is None:

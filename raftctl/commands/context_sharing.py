@@ -52,15 +52,19 @@ def export(
     The file holds the endpoints and the CA certificate of the context, and the credential that you pass
     with --cert or --token-file. Your own credential is not included. raftctl refuses to export CA or node keys.
     """
-    flags, settings = session.flags, session.settings
-    name, entry, source = settings.context_name, settings.context, flags.cert or flags.token_file
+    flags = session.flags
+    settings = session.settings
+    name = settings.context_name
+    entry = settings.context
+    source = flags.cert or flags.token_file
     if name is None or entry is None:
         raise usage("no context is in use, so there is none to export", "choose a context with -c NAME")
     if source is None and settings.engine is Engine.ETCD:
         hint = Advice("an access file holds no password, so a colleague who logs in with one adds a context instead")
         raise usage("pass the colleague's client certificate with --cert", hint)
     if source is None:
-        make, pack = Command("cert client", NAME, role="operate"), Command("context export", cert=FILE)
+        make = Command("cert client", NAME, role="operate")
+        pack = Command("context export", cert=FILE)
         hint = Advice("make a certificate", make, "then export it", pack)
         raise usage("pass the colleague's credential with --cert or --token-file", hint)
     if flags.cert and flags.token_file:
@@ -127,7 +131,8 @@ def _warn_if_not_admitted(
     """Warn if the tokens file next to the CA lacks the credential. This is only a warning, as the nodes
     may have a different file.
     """
-    hosts, digest = chain[0].hosts if chain else (), digest_of(token)
+    hosts = chain[0].hosts if chain else ()
+    digest = digest_of(token)
     with suppress(CtlError):
         lines = folder.tokens()
         if lines and not any(line.digest == digest if token else line.host in hosts for line in lines):

@@ -32,7 +32,8 @@ def folder_at(session: Session, directory: Path | None, *, may_be_absent: bool =
     if name := context_with(settings):
         settings = Settings(session.flags.but(context=name))
     if new and not (settings.context_or_none and is_name_of(reported_name(settings) or settings.context_name or "", new)):
-        settings, directory = Settings(session.flags.but(context=None, endpoint=())), directory or Path(FOLDER)
+        settings = Settings(session.flags.but(context=None, endpoint=()))
+        directory = directory or Path(FOLDER)
     folder = choose_folder(settings, directory, may_be_absent=may_be_absent or bool(new))
     cluster = cluster_of(folder, settings) or new
     check_confirmed(session, cluster)

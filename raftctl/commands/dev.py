@@ -159,7 +159,9 @@ def status(session: Session, directory: DirOption = None) -> None:
     items: list[dict[str, object]] = []
     rows: list[list[Cell | str]] = []
     for number, node in sandbox.state.nodes.items():
-        runs, url, log = sandbox.running(number), sandbox.url(number), str(sandbox.log_path(number))
+        runs = sandbox.running(number)
+        url = sandbox.url(number)
+        log = str(sandbox.log_path(number))
         pid = node.pid if runs else None
         items.append({"node": number, "pid": pid, "running": runs, "management": url, "log": log})
         process = Cell("running", Tone.GOOD) if runs else Cell("stopped", Tone.BAD)

@@ -194,7 +194,8 @@ def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[s
     """
     from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in  # noqa: PLC0415 (loads tomlkit)
 
-    folder, found = CertificateFolder(path), {}
+    folder = CertificateFolder(path)
+    found = {}
     for node in observed.membership.nodes:
         with suppress(CtlError):
             found[node] = utc(certificates_in(folder.certificate(f"node-{node}"))[0].not_before), folder.key(f"node-{node}")
@@ -257,7 +258,8 @@ def _backup_problem(session: Session, observed: Observation) -> str:
         record = last_backup.read_record(session)
     except CtlError:
         return ""  # the token may only monitor, or other rules report the reason
-    max_age_s, now = session.settings.backup_max_age_s, last_backup.now()
+    max_age_s = session.settings.backup_max_age_s
+    now = last_backup.now()
     if max_age_s is None and (record is None or not dated_ahead(record, now)):
         return ""
     check = age_check(record, max_age_s, now, observed.leader.cluster_id)

@@ -82,7 +82,8 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         CtlError: The operator has interrupted a fix.
     """
     fixes: list[Fix] = []
-    is_thorough, settling = session.flags.dry_run, None
+    is_thorough = session.flags.dry_run
+    settling = None
     known: set[tuple[str, int | None]] | None = None
     while True:
         session.deadline.restart()
@@ -97,7 +98,8 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         elif (fix := next(due, None)) is not None:
             fixes.append(fix)
             _carry_out(session, fix)
-            is_thorough, settling = True, Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
+            is_thorough = True
+            settling = Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
             continue
         elif not is_thorough:
             is_thorough = True
@@ -191,7 +193,8 @@ def _carry_out(session: Session, fix: Fix) -> None:
     if error is not None:
         if error.exit_code is ExitCode.INTERRUPTED:
             raise error
-        fix.error, fix.changed = error.message, nested.output.acted
+        fix.error = error.message
+        fix.changed = nested.output.acted
         if session.output.for_people:
             nested.show_error(error)
     session.output.note("")

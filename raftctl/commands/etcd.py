@@ -69,7 +69,8 @@ def save_snapshot(
     path = snapshot_path(file)
     observed = session.observe_with_leader()
     chosen = source_of(session, observed, node, may_differ=node is not None).node_id
-    what, details = f"save a snapshot of node {chosen} to {printable(file)}", {"path": str(path)}
+    what = f"save a snapshot of node {chosen} to {printable(file)}"
+    details = {"path": str(path)}
     plan = Plan(name="save_snapshot", what=what, cluster=observed.cluster, tier=Tier.MILD, node=chosen, details=details)
     if not approve(session, plan):
         return

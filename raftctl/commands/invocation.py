@@ -50,7 +50,8 @@ class Invocation:
 
     def begin(self, flags: Flags) -> None:
         """Add parsed options. Later options take precedence."""
-        self._flags, self._session = flags.over(self._flags), None
+        self._flags = flags.over(self._flags)
+        self._session = None
 
     def close(self) -> None:
         if self._session is not None:

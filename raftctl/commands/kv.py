@@ -121,7 +121,8 @@ def list_keys(
 
     def shown() -> Iterator[Page]:
         left = limit
-        content, size = "keys" if is_names else "rows", _ON_TERMINAL if sys.stdout.isatty() else None
+        content = "keys" if is_names else "rows"
+        size = _ON_TERMINAL if sys.stdout.isatty() else None
         for page in pages(
             session, typed_bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency, ahead=True
         ):
@@ -137,7 +138,8 @@ def list_keys(
 
 def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page:
     if for_people:
-        keys, values = _texts([row[0] for row in rows]), _texts([row[1] for row in rows])
+        keys = _texts([row[0] for row in rows])
+        values = _texts([row[1] for row in rows])
         return Page(rows=list(zip(keys, [str(row[2]) for row in rows], values, strict=True)))
     return Page([_item(*row) for row in rows])
 

@@ -59,7 +59,8 @@ def delete(
     session.check_name(cluster)
     session.engine.stay_with_cluster()
     seen_upto = (observed.leader and index_of(observed.leader.committed)) or 0
-    doomed, own = Keys(), Keys()
+    doomed = Keys()
+    own = Keys()
     with closing(Changes()) as changes:
         for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
             if number == 0:  # a key that still has a revision up to this one is in the list
@@ -172,7 +173,10 @@ def import_keys(
     The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
     A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.
     """
-    added, replaced, kept, own = Keys(), Keys(), Keys(), Keys()
+    added = Keys()
+    replaced = Keys()
+    kept = Keys()
+    own = Keys()
     seen = Completeness()
     with opened(file) as (stream, name), closing(Changes()) as changes:
         for key, value, present in _with_present(session, read_sorted(stream, name, seen)):
@@ -241,7 +245,8 @@ def _writer(session: Session, prefix: str = "") -> KeyWriter:
 
 
 def _report(session: Session, writer: KeyWriter, done: str, remarks: list[str], **fields: object) -> None:
-    raced, count = writer.raced, writer.written + writer.deleted
+    raced = writer.raced
+    count = writer.written + writer.deleted
     if raced.count:
         session.exit_code = ExitCode.DEGRADED
     view = [

@@ -82,7 +82,8 @@ def rolling_restart(
     upgrades, see --driver.
     """
     with reporting(session):
-        nodes, is_etcd = [session.node_id(text) for text in only or []], session.settings.engine is Engine.ETCD
+        nodes = [session.node_id(text) for text in only or []]
+        is_etcd = session.settings.engine is Engine.ETCD
         if reboot and driver not in {None, "ssh"}:
             raise usage("--reboot needs the driver ssh", "leave out --driver, or reboot by hand with --driver manual")
         choose = partial(member_driver, wipes=False) if is_etcd else driver_name

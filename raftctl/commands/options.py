@@ -117,7 +117,8 @@ def _common_parameter(declared: Any) -> inspect.Parameter:
     name = "tls_key" if field == "key" else field  # some commands have an argument `key`
     kind: Any = list[str] | None if _FLAG_TYPES[field] == Sequence[str] else _FLAG_TYPES[field]
     default = False if kind is bool else None
-    declared.rich_help_panel, declared.readable = GLOBAL_PANEL, False
+    declared.rich_help_panel = GLOBAL_PANEL
+    declared.readable = False
     return _parameter(name, Annotated[kind, declared], default)
 
 
@@ -173,7 +174,8 @@ def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: F
     """Return the command line for the audit logs. The line omits the common options except `--override`. It
     also omits the values of `--set`, which may be secret.
     """
-    arguments, options = [], {}
+    arguments = []
+    options = {}
     for one in ctx.command.params:
         name = one.name or ""
         if name in values and not str(ctx.get_parameter_source(name)).endswith("DEFAULT") and "--set" not in one.opts:
@@ -216,7 +218,8 @@ def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspe
 
 
 def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., None]) -> inspect.Parameter:
-    kind, declared = parameter.annotation.__origin__, copy.copy(parameter.annotation.__metadata__[0])
+    kind = parameter.annotation.__origin__
+    declared = copy.copy(parameter.annotation.__metadata__[0])
     declared.help = timeout_meaning_of(function).help
     return parameter.replace(annotation=Annotated[kind, declared])
 
@@ -234,7 +237,8 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
         declared.param_decls = (*declared.param_decls, NODE_OPTION)  # `default` holds the first name
     if int in {kind, *typing.get_args(kind)}:
         if declared.autocompletion is complete_nodes:
-            declared.parser, declared.min = TypedNode, None
+            declared.parser = TypedNode
+            declared.min = None
         elif declared.parser is None:
             declared.parser = functools.partial(parse_number, least=declared.min, most=declared.max)
     return parameter.replace(annotation=Annotated[kind, declared])

@@ -96,7 +96,8 @@ def _parts(session: Session, observed: Observation, missing: list[str]) -> Itera
         missing.append("etcd reports no history and no settings; its metrics are at /metrics of each member")
         return
 
-    client, answering = session.engine, Observation(nodes=tuple(node for node in observed.nodes if node.status is not None))
+    client = session.engine
+    answering = Observation(nodes=tuple(node for node in observed.nodes if node.status is not None))
     session.deadline.restart()
     logs = Reports(answering, "history", client.audit_lines)
     missing += logs.missing

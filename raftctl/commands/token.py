@@ -199,7 +199,8 @@ def revoke(
     with folder.together():
         lines = folder.tokens(must_exist=True)
         names = [_without_secret(name, lines) for name in names]
-        owners, wanted = {owner_name(line.name) for line in lines}, set(map(owner_name, names))
+        owners = {owner_name(line.name) for line in lines}
+        wanted = set(map(owner_name, names))
         if missing := [name for name in names if owner_name(name) not in owners | {line.id for line in lines}]:
             message = f"{folder.tokens_file} has no token of {printable(listed(missing))}"
             hint = Advice("see", folder.command(Command("token list")))
@@ -221,7 +222,8 @@ def revoke(
     view = [f"removed{where}: {printable(line.name)} ({line.role}), id {line.id}" for line in gone]
     session.output.show("tokens", {"cluster": cluster or None, "items": items}, view, items=items, names=names)
     with suppress(CtlError):  # the caller's own credential may be missing or unreadable
-        token, cert = session.settings.token or "", session.settings.cert
+        token = session.settings.token or ""
+        cert = session.settings.cert
         if any(line.digest == digest_of(token) or (cert and line.host in certificates_in(cert)[0].hosts) for line in gone):
             session.output.warn(
                 "you have revoked your own credential; give your context another one before the nodes get the file"

@@ -161,7 +161,8 @@ def _last_comments(text: str, name: str) -> tuple[str, str]:
     The comments describe the next table, not the context.
     """
     header = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(#.*)?")
-    own, comments = False, ""
+    own = False
+    comments = ""
     for line in text.splitlines(keepends=True):
         found = header.fullmatch(line.rstrip("\n"))
         if found is not None:
@@ -169,7 +170,8 @@ def _last_comments(text: str, name: str) -> tuple[str, str]:
             is_own = parts[:2] == ["contexts", name]
             if own and not is_own:
                 return line, comments
-            own, comments = is_own, ""
+            own = is_own
+            comments = ""
         elif line.lstrip().startswith("#"):
             comments += line
         elif line.strip():

@@ -180,7 +180,8 @@ def _converted(written: object, kind: type[T], where: str) -> T:
             return msgspec.convert({_key(key): _coerced(key, value) for key, value in written.items()}, kind)
     except msgspec.ValidationError as error:
         what, _, place = str(error).partition(" - at `$.")
-        unknown, missing = _UNKNOWN.search(what), _MISSING.search(what)
+        unknown = _UNKNOWN.search(what)
+        missing = _MISSING.search(what)
         if unknown is not None:
             raise CtlError("config", f"{where}{unknown[1]} is not a setting", hint=_nearest_hint(unknown[1])) from error
         if missing is not None:

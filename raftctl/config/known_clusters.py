@@ -91,7 +91,8 @@ def unbind(context: str, *, is_same: bool = False) -> None:
 
 def remember(context: str, cluster: KnownCluster) -> bool:
     """Store the cluster of a context, and return whether that has succeeded."""
-    key, path = _key(context), state_path() / _FILE
+    key = _key(context)
+    path = state_path() / _FILE
     if _read().get(key) == cluster:
         return True
     try:

@@ -272,7 +272,8 @@ class Settings:
         The token is dropped: if certificates are configured, the token is never sent without TLS.
         """
         self.endpoints = tuple(f"http:{url.partition(':')[2]}" for url in self.endpoints)
-        self.always_tls, self.token = False, None
+        self.always_tls = False
+        self.token = None
 
     @property
     def endpoints_are_of_context(self) -> bool:
@@ -503,7 +504,8 @@ class Settings:
     @property
     def key(self) -> Path | None:
         """The key file that was named, otherwise the key file that `raftctl cert` writes next to the certificate."""
-        named, cert = self.path("key"), self.cert
+        named = self.path("key")
+        cert = self.cert
         if named is not None or cert is None:
             return named
         beside = f"{os.path.splitext(cert)[0]}.key"  # noqa: PTH122 (raises no error, whatever was written)

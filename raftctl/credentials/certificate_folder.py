@@ -137,7 +137,8 @@ class CertificateFolder:
 
     def make_authority(self, domain: str | None, days: int = AUTHORITY_DAYS, *, renew: bool = False) -> Made:
         """Create a CA. A renewed CA has a new key, and the earlier CAs stay trusted."""
-        certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
+        certificate = self.certificate(_AUTHORITY)
+        key = self.key(_AUTHORITY)
         hint = Advice("to create a new CA, and keep trusting this one", self.renewing(_AUTHORITY))
         if not renew:
             check_absent([certificate, key], hint)
@@ -210,7 +211,8 @@ class CertificateFolder:
             self._obsolete.append(self.key(stem))
             self.machines[stem] = place
         self.issue([wanted_node(machine.node_id, [machine.place[0]], days)], renew=True)
-        authority, path = self.certificate(_AUTHORITY), place / SETTINGS_FILE
+        authority = self.certificate(_AUTHORITY)
+        path = place / SETTINGS_FILE
         if path.exists() and machine_in(place) is None:
             hint = "correct it, or delete the directory so that it is created again"
             raise CtlError("config", f"{path} has no readable node_id and addresses; nothing was written", hint=hint)
@@ -345,7 +347,8 @@ class CertificateFolder:
         return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
 
     def _authority(self) -> Pair:
-        certificate, key = self.certificate(_AUTHORITY), self.key(_AUTHORITY)
+        certificate = self.certificate(_AUTHORITY)
+        key = self.key(_AUTHORITY)
         if key not in (self._pending or ()) and not certificate.exists() and not key.exists():
             hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
             raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
@@ -414,7 +417,8 @@ class CertificateFolder:
                 if not self._dry_run:
                     self._delete_obsolete()
             finally:
-                self._pending, self._obsolete = None, []
+                self._pending = None
+                self._obsolete = []
                 if is_new:
                     with suppress(OSError):
                         self.path.rmdir()  # removes the directory only if a failure left it empty

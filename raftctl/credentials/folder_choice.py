@@ -38,7 +38,8 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
     Raises:
         CtlError: `other_cluster` if a cluster is named and something shows that the directory belongs to another one.
     """
-    flags, own = settings.flags, folder_beside(_authority(settings))
+    flags = settings.flags
+    own = folder_beside(_authority(settings))
     is_named = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
     path = path_of(str(directory or FOLDER), "--dir", code="usage")
     if directory is None and own is not None and own.resolve() != path.resolve():

@@ -89,7 +89,8 @@ def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> 
 
     With `advertises`, a node with an IPv4 address listens on all addresses too, like a node with a host name.
     """
-    listen, advertise = machine, ""
+    listen = machine
+    advertise = ""
     # On its own machine, a name often resolves to a loopback address.
     if not _is_address(machine.host) or (advertises and ":" not in machine.host):
         listen = machine._replace(host="0.0.0.0")  # noqa: S104 (TLS is required)

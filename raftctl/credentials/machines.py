@@ -63,7 +63,8 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
 
     A node with a directory counts only if the context has seen it as a member. Otherwise a colleague has added it.
     """
-    context, endpoints = context_of(folder), _endpoints(folder)
+    context = context_of(folder)
+    endpoints = _endpoints(folder)
     if context is None or not endpoints or not {*endpoints} <= {one.place for one in machines}:
         return set()
     known = last_reached(context[0])

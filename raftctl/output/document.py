@@ -50,7 +50,8 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
         if _ADVICE in value:
             of_field.append(found[value[_ADVICE]])
             return str(of_field[-1])
-        fields, commands = {}, {}
+        fields = {}
+        commands = {}
         for name, item in value.items():
             advice: list[Advice] = []
             fields[name] = filled(item, advice)

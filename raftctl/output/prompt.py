@@ -50,7 +50,8 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
         CtlError: `declined` if the user says no; `confirmation_needed`, with the missing options as its hint,
             if the user cannot be asked.
     """
-    flags, needs_name = settings.flags, tier is Tier.SEVERE
+    flags = settings.flags
+    needs_name = tier is Tier.SEVERE
     if needs_name:
         check_name(settings, cluster)
     missing = ["--yes"] * (not flags.yes) + [f"--confirm {cluster}"] * (needs_name and flags.confirm is None)

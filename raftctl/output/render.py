@@ -173,7 +173,8 @@ class Output:
 
     def _write_documents(self, kind: str, items: Iterable[object], indent: int | None = None) -> None:
         """Write a document for each item; without an indent, on one line."""
-        name, at = self._settings.context_name, document.now()
+        name = self._settings.context_name
+        at = document.now()
         plain = (document.with_advice(item, self.aim) for item in items)
         if self.reports_change:
             plain = (document.with_changed(one) for one in plain)
@@ -205,7 +206,8 @@ class Output:
 
     def _steps(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
         """Return advice with one step on each line, aligned after the label."""
-        width, below = terminal_columns(stream) if stream.isatty() else _UNFOLDED, " " * len(label)
+        width = terminal_columns(stream) if stream.isatty() else _UNFOLDED
+        below = " " * len(label)
         first = paint(label.rstrip(), tone, color=self._colors(stream)) + label[len(label.rstrip()) :]
         lines: list[str] = []
         for text, command in self.aim(hint).steps:

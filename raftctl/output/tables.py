@@ -168,7 +168,8 @@ def _as_list(table: Table, width: int) -> str:
     ]
     lines = []
     for row in rows:
-        line, indent = "", ""
+        line = ""
+        indent = ""
         for column, most, text in zip(table.columns, widths, row, strict=False):
             line += (text.rjust(most) if column.right else text.ljust(most)) + "  "
             indent += " " * (most + 2)

@@ -376,7 +376,8 @@ class Run:
         The write is postponed while the run has stopped writes. Without a quorum, the write would block until
         the leader steps down, and the next step needs that leader.
         """
-        runbook, progress = self.runbook, self.progress
+        runbook = self.runbook
+        progress = self.progress
         steps = runbook.steps()
         current = next((step for step in reversed(steps) if step.name in progress.begun), steps[0])
         stage = Stage(
@@ -441,7 +442,8 @@ class Run:
 
     def remember(self, outcome: str = "unfinished") -> None:
         """Record the run in the cluster, if it has taken over another run or is an attempt at a repair."""
-        runbook, state = self.runbook, self.state
+        runbook = self.runbook
+        state = self.state
         counts = state.is_attempt or (state.repairs and outcome in {"done", "digest_mismatch"})
         can_write = outcome != "unfinished" or (self._lock.is_held and not runbook.has_stopped_writes(self))
         if (state.took_over or counts) and can_write and not isinstance(self._lock, NoLock):
@@ -470,7 +472,8 @@ class Run:
             CtlError: The returned function raises `lock_lost` if the run has lost the lock, and the errors of
                 `guard`.
         """
-        again, due = poll(seconds, every_s), Deadline(_GUARD_EVERY_S)
+        again = poll(seconds, every_s)
+        due = Deadline(_GUARD_EVERY_S)
 
         def again_with_lock() -> bool:
             if self._lock.is_taken:
@@ -507,11 +510,13 @@ class Run:
         A failing rule is checked again while the cluster settles, with the full timeout for each node.
         """
         observed = self._observe_progress(())
-        settling, is_first = Settling(self.session, observed), True
+        settling = Settling(self.session, observed)
+        is_first = True
         while refusal(found := self.overridden(rules(self, observed)), "") and (is_first or settling.again(observed)):
             if self._lock.is_taken and not is_first:
                 self._lock.keep()
-            observed, is_first = self._observe_progress(ALL_NODES), False
+            observed = self._observe_progress(ALL_NODES)
+            is_first = False
         return found
 
     def _observe_progress(self, full_timeout_for: Container[int]) -> Observation:
@@ -728,7 +733,8 @@ class Run:
         that precedes them.
         """
         to = f"{when}, to" if when else "to"
-        resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
+        resume = Command("runs resume", self.run_id)
+        abort = Command("runs abort", self.run_id)
         if self.progress.undoing:
             return Advice(f"{to} finish the rollback", resume)
         left = [step.title for step in self.runbook.steps() if step.name not in self.progress.done]

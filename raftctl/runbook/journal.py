@@ -269,7 +269,8 @@ class RunFile(msgspec.Struct, frozen=True):
         """The commands that continue the run. The list is empty if the run has ended or its journal is damaged."""
         if self.outcome not in RESUMABLE or self.broken_at is not None or not self.records:
             return []
-        resume, abort = Command("runs resume", self.run_id), Command("runs abort", self.run_id)
+        resume = Command("runs resume", self.run_id)
+        abort = Command("runs abort", self.run_id)
         point_of_no_return = any(record["event"] == "no_way_back" for record in self.records)
         return [resume] if point_of_no_return else [resume, abort]
 

@@ -83,7 +83,8 @@ class HeldLock(msgspec.Struct, frozen=True):
 
     def advice(self) -> Advice:
         """Return what to do about a lock that has not expired."""
-        run, stage = printable(self.holder.run), self.holder.stage
+        run = printable(self.holder.run)
+        stage = self.holder.stage
         if has_journal(self.holder.run) and not is_running((file := find_run(self.holder.run)).path):
             return either("the run's process is gone, so resume the run", file.next_commands)
         if has_journal(self.holder.run):
@@ -277,7 +278,9 @@ class ClusterLock:
                 self._unclear = error if error.outcome_unknown else None
                 return False  # the next read shows the holder
             raise
-        self._revision, self._renewed_at, self._is_news = reply.revision, begun, False
+        self._revision = reply.revision
+        self._renewed_at = begun
+        self._is_news = False
         return True
 
     def show(self, stage: Stage, *, can_wait: bool = False) -> None:

@@ -19,7 +19,8 @@ from raftctl.text import printable
 
 def steps_left(run: Run, *, undo: bool) -> list[Step]:
     """Return the steps that a run has yet to do, or to undo, in that order."""
-    steps, progress = run.runbook.steps(), run.progress
+    steps = run.runbook.steps()
+    progress = run.progress
     if undo:
         return [step for step in reversed(steps) if step.name in progress.begun and step.undo is not None]
     return [step for step in steps if step.name not in progress.done]
@@ -47,7 +48,8 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
     Only the rules of the next step refuse the plan, so that the run can be resumed once those rules hold. The
     rules of later steps are only warnings, as they may hold when their step begins.
     """
-    steps, observed = steps_left(run, undo=undo), run.client.observe()
+    steps = steps_left(run, undo=undo)
+    observed = run.client.observe()
     findings: dict[str, Finding] = {}
     for step in steps:
         rules = step.undo_rules if undo else step.rules
@@ -91,6 +93,7 @@ def show_plan(session: Session, runbook: Runbook, plan: Plan, more: Mapping[str,
     """Print the plan as the result of a dry run. `more` has further JSON fields, such as the `run` that the
     plan continues.
     """
-    name, details = runbook.name.replace("-", "_"), {"cluster": plan.cluster, **plan.details, **(more or {})}
+    name = runbook.name.replace("-", "_")
+    details = {"cluster": plan.cluster, **plan.details, **(more or {})}
     shown = msgspec.structs.replace(plan, name=name, details=details)
     print_plans(session, [shown], [more["run"]] if more else ())

@@ -23,7 +23,8 @@ _KEPT: Final = ("run", "command", "cluster", "context", "node", "operator", "rea
 def receipt_of(journal: Journal) -> dict[str, Any]:
     """Return the receipt of a run that is done."""
     file = read_run(journal.path)
-    began, ended = file.began, file.records[-1]
+    began = file.began
+    ended = file.records[-1]
     return {
         **{name: getattr(began, name) for name in _KEPT},
         "began_at": file.began_at,

@@ -51,13 +51,15 @@ _READ_S: Final = 600.0
 
 def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
     """Rebuild a node by the procedure that its state needs. `starter` is the driver for a process that is down."""
-    node, observed = params.node, session.seen or session.observe()
+    node = params.node
+    observed = session.seen or session.observe()
     session.check_name(observed.cluster or session.settings.context_name or "")
     is_fenced = (replication := observed.replication(node)) is not None and replication.state == Flow.REVERTED
     if observed.status(node) is None and (starter != "http" or is_fenced) and not session.deadline.is_over:
         # The choice depends on this node, which may only be slow, or may have led until a moment ago.
         observed = session.observe_with_leader(full_timeout_for=[node])
-    keeping, blank = Rejoin(replace(params, blank=False)), RejoinBlank(replace(params, blank=True), is_asked=params.blank)
+    keeping = Rejoin(replace(params, blank=False))
+    blank = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
     dead = runner.dead_runs(session, blank if params.blank else keeping)
     goal, progress = _unfinished(session, observed, keeping.goals, not_taken_over(dead.files, dead.past))
     is_stopped_by_run = params.driver != "http" and "stop" in progress.begun and "start" not in progress.done
@@ -88,7 +90,8 @@ def _doubt(session: Session, observed: Observation, params: RejoinParams, progre
 
     A node that is still being rebuilt is not checked here, but at the end of its run.
     """
-    node, status = params.node, observed.status(params.node)
+    node = params.node
+    status = observed.status(params.node)
     if status is None or (status.recovering is not None and not status.cannot_start):
         return ""
     if status.is_damaged or status.cannot_start or (status.stopped and {"start", "admit"} & {*progress.done}):
@@ -166,7 +169,8 @@ class _StartFirst(Rejoin):
         Raises:
             CtlError: `refused` if the node does not start.
         """
-        node, run = self._target, Run(session, self, RunProgress({"cluster": cluster}))
+        node = self._target
+        run = Run(session, self, RunProgress({"cluster": cluster}))
         driver = self._driver(run)
         session.changes.has_changed = True
         with session.deadline.paused():

@@ -299,7 +299,8 @@ def _inherit(run: Run, earlier: Takeover) -> None:
             run.write("step_done", step=step, facts={}, summary=by)
     if earlier.progress.undoing:
         run.write("undoing", why=f"started {by}")
-    run.is_resumed, run.inherited_steps = True, frozenset(earlier.progress.begun)
+    run.is_resumed = True
+    run.inherited_steps = frozenset(earlier.progress.begun)
     run.show_progress()
 
 
@@ -325,7 +326,8 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken for a
     dead node.
     """
-    settling, starting = None, Starting(session)
+    settling = None
+    starting = Starting(session)
     with_full_timeout = False
     seen = session.seen  # the command has just polled
     last: Planned | None = None
@@ -404,7 +406,8 @@ def _lock_type(runbook: Runbook, facts: Facts, observed: Observation) -> type[Cl
 
 def _began(run: Run, planned: Planned) -> RunBegun:
     """Return the first record of the journal."""
-    session, plan = run.session, planned.plan
+    session = run.session
+    plan = planned.plan
     return RunBegun(
         command=run.runbook.name,
         params=msgspec.to_builtins(run.runbook.params, str_keys=True),
@@ -447,7 +450,8 @@ def _broken_tools(run: Run) -> list[Finding]:
             if error.exit_code is not ExitCode.ATTENTION:
                 raise
             errors.append(error)
-    measured, hint = "; ".join(dict.fromkeys(error.message for error in errors)), Advice(*(error.hint for error in errors))
+    measured = "; ".join(dict.fromkeys(error.message for error in errors))
+    hint = Advice(*(error.hint for error in errors))
     return [finding("tools-work", False, measured, "every driver can do its work", hint=hint)] if errors else []
 
 
@@ -531,19 +535,23 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     _check_receipt(file)
     if file.outcome not in RESUMABLE:
         _check_ended_as_asked(file, undo=undo)
-    runbook, progress = typed or runbook_of(file.began), file.progress
+    runbook = typed or runbook_of(file.began)
+    progress = file.progress
     run = Run(session, runbook, progress, _overrides(session, file))
     run.run_id, undo = file.run_id, undo or progress.undoing
-    what, cluster = _what(runbook, file, undo=undo), file.began.cluster
+    what = _what(runbook, file, undo=undo)
+    cluster = file.began.cluster
     left = sentences(steps_left(run, undo=undo), undo=undo) if file.next_commands else []
-    plan, observed = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node), None
+    plan = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node)
+    observed = None
     notes = [f"{file.run_id}: {file.outcome}", f"steps done: {', '.join(progress.done) or 'none'}"]
     unreachable: CtlError | None = None
     try:
         if file.next_commands:
             observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
             if ending := _ending_elsewhere(run, observed):
-                plan, observed = msgspec.structs.replace(plan, steps=[f"close the run, because {ending[1]}"]), None
+                plan = msgspec.structs.replace(plan, steps=[f"close the run, because {ending[1]}"])
+                observed = None
             else:
                 plan = rest_of(run, what, plan.tier, undo=undo)
                 if not undo:
@@ -724,7 +732,8 @@ def _check_steps(run: Run, file: RunFile) -> None:
     Raises:
         CtlError: Another version of raftctl wrote the journal, with other steps.
     """
-    begun, known = file.began.steps, [step.name for step in run.runbook.steps()]
+    begun = file.began.steps
+    known = [step.name for step in run.runbook.steps()]
     if begun != known:
         message = f"run {file.run_id} has the steps {begun}, but this version of raftctl has {known}"
         hint = f"use the version of raftctl that started it: {file.began.version}"

@@ -196,7 +196,8 @@ def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Se
             changed.setdefault(runbook.node or step.nodes[0], step)
     found = []
     for node, step in changed.items():
-        was, status = printable(stage.drivers[step.name]), observed.status(node)
+        was = printable(stage.drivers[step.name])
+        status = observed.status(node)
         why = ""
         if step.driver == "http" and status is None:
             why = ", which cannot start a process that is down"

@@ -16,7 +16,8 @@ _INSTALLED: Final = 0.9
 
 def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: int = 1) -> None:
     """Show the present phase: snapshot transfer, installation of the snapshot, or log entries."""
-    status, replication = observed.status(target), observed.replication(target)
+    status = observed.status(target)
+    replication = observed.replication(target)
     restoring = status.restoring if status is not None else None
     if restoring is not None and restoring.size_bytes:
         bar.update(restoring.restored_bytes, restoring.size_bytes, "bytes installed", until=_INSTALLED)

@@ -56,7 +56,8 @@ def _site(choice: Choice, report: Report) -> Site:
 
 def _to_follow(choice: Choice, report: Report, command: Command, plan: str) -> Advice:
     """Return how a survivor carries out the plan. The user of a service cannot read the operator's files."""
-    site, node = _site(choice, report), f"node {report.node_id}"
+    site = _site(choice, report)
+    node = f"node {report.node_id}"
     if site.pod:
         return Advice(
             f"{node}, with a copy of {plan} beside kubectl", site.fit(command.with_options(plan="-").reading(plan))
@@ -95,7 +96,8 @@ def _row(choice: Choice, report: Report, *, is_refused: bool) -> list[Cell | str
 
 
 def _kept(choice: Choice) -> list[Part]:
-    last, sure = choice.chosen.last.index, choice.committed.index
+    last = choice.chosen.last.index
+    sure = choice.committed.index
     if last <= sure:
         return [f"Kept      everything up to entry {last}"]
     unsure = f"entry {last}" if last == sure + 1 else f"entries {sure + 1} to {last}"

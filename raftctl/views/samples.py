@@ -72,7 +72,8 @@ class Sampler:
         rate = _rate(_committed(before) if before is not None else None, committed, passed_s)
         self.rates.append(max(0.0, rate or 0.0))
         nodes = [self._gauge(observed, before, passed_s, report) for report in observed.nodes]
-        leader, quorum = observed.leader, observed.quorum
+        leader = observed.leader
+        quorum = observed.quorum
         self._last = (at_s, observed)
         return Sample(
             cluster=observed.cluster or None,
@@ -90,7 +91,8 @@ class Sampler:
         )
 
     def _gauge(self, observed: Observation, before: Observation | None, passed_s: float, report: NodeReport) -> NodeSample:
-        status, node = report.status, report.node_id
+        status = report.status
+        node = report.node_id
         target = observed.replication(node) if node is not None else None
         lag = observed.lag(node) if node is not None and (target is None or target.is_measured) else None
         if node is not None:
@@ -128,7 +130,8 @@ def _rate(before: int | None, now: int | None, passed_s: float) -> float | None:
 
 def changes(before: Observation, now: Observation) -> Iterator[str]:
     """Yield the events between two observations, as text."""
-    old, new = before.leader, now.leader
+    old = before.leader
+    new = now.leader
     if (old.node_id if old else None, old.term if old else 0) != (new.node_id if new else None, new.term if new else 0):
         yield f"node {new.node_id} leads term {new.term}" if new is not None else f"no leader (latest term {now.term})"
     for report in now.nodes:
@@ -144,12 +147,14 @@ def changes(before: Observation, now: Observation) -> Iterator[str]:
 
 
 def _changes_of(node: int, before: Observation, now: Observation) -> Iterator[str]:
-    was, is_ = _word(before, node), _word(now, node)
+    was = _word(before, node)
+    is_ = _word(now, node)
     if before.report(node) is None:
         yield f"node {node} is new: {is_}"
     elif was != is_ and "leader" not in {was, is_}:
         yield f"node {node} is {is_}, was {was}"
-    old, new = before.replication(node), now.replication(node)
+    old = before.replication(node)
+    new = now.replication(node)
     if old is not None and new is not None and old.state != new.state:
         yield f"node {node} is {replication_state(new.state)}"
 

@@ -40,7 +40,8 @@ def unknown_to(sent: str, present: str) -> list[TokenLine]:
     knows a line for all certificates of an owner if it brings a line for one of them, because `cert client` writes
     that line in place of the other.
     """
-    before, revoked = clients_in(present), revoked_in(sent)
+    before = clients_in(present)
+    revoked = revoked_in(sent)
     uncommented = re.sub(rf"^[ \t]*(?:{REVOKED}|#+)", "", sent, flags=re.MULTILINE)
     mentioned = clients_in(uncommented)
     known = {one.host or one.digest for one in mentioned}

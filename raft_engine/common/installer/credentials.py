@@ -66,12 +66,15 @@ def put_credentials(
     Returns:
         The credentials that the machine has ever had, before and after these changes.
     """
-    report, before, added = changes.report, set(seen), set[str]()
+    report = changes.report
+    before = set(seen)
+    added = set[str]()
     for setting, sent in intended(request, report.settings).items():
         path = ETC / str(report.settings[setting])
         present = text_of(ETC / str(in_use.get(setting, path)))
         text = _tokens_file(sent, present) if setting == "security.tokens" else sent
-        old, new = credentials_in(present), credentials_in(text)
+        old = credentials_in(present)
+        new = credentials_in(text)
         if setting == "tls.ca" and old and not old & new:
             raise InstallError(
                 f"{path} has another CA, so these files are outdated, or are for another cluster of the same name; "

@@ -129,7 +129,8 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
 
     `cleanup` holds the lock of data that will be moved.
     """
-    path, name = ETC / settings["data_dir"], f"{request.cluster.lower()}-{request.node}"
+    path = ETC / settings["data_dir"]
+    name = f"{request.cluster.lower()}-{request.node}"
     target = directory_of(settings)
     if _needs_link(path):
         changes.add(f"link {path} to {target}", partial(link, path, target))

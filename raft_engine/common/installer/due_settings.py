@@ -86,7 +86,8 @@ def _put_settings(request: Request, present: Settings, service: Service, changes
     """Add the change of node.toml that is due, and return the settings that the file then has."""
     report = changes.report
     written = settings = report.settings
-    old, new = directory_of(present or settings), directory_of(settings)
+    old = directory_of(present or settings)
+    new = directory_of(settings)
     check_move(request, old, new, is_running=service.is_running)
     if why := why_astray(request, new):
         if old != new or not present:
@@ -113,7 +114,8 @@ def _without_restart(request: Request, present: Settings, settings: Settings) ->
     present software cannot check them. A refused certificate never waits.
     """
     reloaded = {name: settings.get(name) for name in differing(present, settings) if name.startswith(RELOADED)}
-    mixed, environment = overlaid(present, reloaded), current_environment()
+    mixed = overlaid(present, reloaded)
+    environment = current_environment()
     if reloaded and environment and why_invalid(mixed, intended(request, mixed), environment):
         return overlaid(present, {"tls.refuse": settings.get("tls.refuse")}) if "tls.cert" in present else present
     return mixed

@@ -98,7 +98,8 @@ def _sync(report: Report) -> None:
 
 def _current_record(request: Request, service: Service) -> Record:
     """Return the record of this node, with what has happened since it was written."""
-    record, present = load_record(), present_settings()
+    record = load_record()
+    present = present_settings()
     if known := record.sent | present:
         check_node(request, known.get("cluster"), known.get("node_id"), SETTINGS_FILE)
     written = {name: value for name, value in record.writing.items() if present.get(name) == value}
@@ -109,7 +110,8 @@ def _current_record(request: Request, service: Service) -> Record:
 
 def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack) -> Changes:
     changes = Changes()
-    report, present = changes.report, present_settings()
+    report = changes.report
+    present = present_settings()
     software = prepare(request, changes, cleanup)
     if not run("id", "-u", SERVICE_USER, check=False):
         useradd = partial(run, "useradd", "--system", "--user-group", "--no-create-home", SERVICE_USER)

@@ -50,7 +50,8 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
     A node that still runs as before the change is not stopped. A second call finishes one that was killed.
     """
     changes = Changes()
-    report, previous = changes.report, record.previous
+    report = changes.report
+    previous = record.previous
     if request.dry_run:
         report.failure = last_error(previous.changed_at if previous else time.time() - _RECENT_S, record.outdated)
         return report
@@ -73,7 +74,8 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
 
 def _put_back(request: Request, previous: Previous, changes: Changes) -> Settings:
     """Add the changes, and return the values that are put back. The report's problems say what stays, and why."""
-    report, present = changes.report, present_settings()
+    report = changes.report
+    present = present_settings()
     if not present:
         report.problems.append(f"nothing was put back, because {SETTINGS_FILE} is not TOML")
         return {}
@@ -98,7 +100,8 @@ def _put_back(request: Request, previous: Previous, changes: Changes) -> Setting
 
 def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:
     """Return why the previous software cannot run with these settings and the node's data, or ""."""
-    environment, data = Path(previous.environment), directory_of(settings)
+    environment = Path(previous.environment)
+    data = directory_of(settings)
     if not (previous.environment and (environment / "bin/raft-engine").exists()):
         return "the previous software is gone"
     if why := why_broken(environment):

@@ -67,7 +67,8 @@ def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
     """
     base = last_sent or {name: value for name, value in sent.items() if not name.startswith(TUNING)}
     edits = {name: present.get(name) for name in differing(present, base)} if present else {}
-    refused_here, refused_by_sender = edits.get("tls.refuse") or [], sent.get("tls.refuse")
+    refused_here = edits.get("tls.refuse") or []
+    refused_by_sender = sent.get("tls.refuse")
     if "tls.refuse" in edits and isinstance(refused_here, list) and isinstance(refused_by_sender, list):
         edits["tls.refuse"] = list(dict.fromkeys(refused_here + refused_by_sender))
     return overlaid(sent, edits)

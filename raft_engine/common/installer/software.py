@@ -67,7 +67,8 @@ def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
 
     If broken software cannot be replaced, that is only a problem in the report, so that revocations still arrive.
     """
-    report, present = changes.report, current_environment()
+    report = changes.report
+    present = current_environment()
     why = why_broken(present) if present and not request.is_tried else ""
     report.is_broken = bool(why)
     try:

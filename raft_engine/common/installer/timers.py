@@ -41,7 +41,9 @@ def put_timers(request: Request, changes: Changes) -> None:
         raise InstallError("the timer for repairs needs version 0.5 or later; add --package")
     report.backup_drop_ins = sorted(path.name for path in UNITS.glob("raft-backup.service.d/*.conf"))
     for name, timer in TIMERS.items():
-        unit, token, context = timer.unit.format(cluster), ETC / timer.token, text_of(ETC / timer.context)
+        unit = timer.unit.format(cluster)
+        token = ETC / timer.token
+        context = text_of(ETC / timer.context)
         is_on = token.exists() and property_of(unit, "UnitFileState") == "enabled"
         is_wanted = request.timers.get(name, is_on)
         if is_on if request.dry_run else is_wanted:

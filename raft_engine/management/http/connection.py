@@ -148,7 +148,9 @@ class Connection(ParsingConnection):
         """Begin the plain requests in `data`. The first other request goes to the parser, with
         everything after it. So does everything after a call.
         """
-        at, end, slots = 0, len(data), self._slots
+        at = 0
+        end = len(data)
+        slots = self._slots
         while at < end:
             request = fast_path.find(data, at, self.host, self.certificate) if len(slots) < self._slots_max else None
             if request is MORE and self._bodies.takes(end - at):
@@ -167,7 +169,8 @@ class Connection(ParsingConnection):
                 return
             is_next = not slots
             if is_next:
-                self.begun, self.idle_from = NEVER, NEVER
+                self.begun = NEVER
+                self.idle_from = NEVER
             at = request.end
             slot = Slot(fast_path, self._send_replies, request, is_next)
             slots.append(slot)
@@ -203,7 +206,8 @@ class Connection(ParsingConnection):
             self.flow.pause_reading()
 
     def _take_partial(self) -> bytes:
-        partial, self._partial = self._partial, b""
+        partial = self._partial
+        self._partial = b""
         self._bodies.give_back(len(partial))
         return partial
 
@@ -230,7 +234,8 @@ class Connection(ParsingConnection):
 
     def _go_on(self) -> None:
         """Process the data that waited for earlier replies."""
-        held, self._held = self._held, None
+        held = self._held
+        self._held = None
         if held is not None and not self.transport.is_closing():
             self.flow.is_held = False
             self.flow.resume_reading()

@@ -278,7 +278,9 @@ class FastPath:
             body = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
             length = len(body) + 2 * digits + len(_REVISION) + 1
             self._written = _WRITTEN % (self._head_of_ok(), applied.index, length, body)
-            self._written_at, self._written_term, self._written_digits = applied, result.term, digits
+            self._written_at = applied
+            self._written_term = result.term
+            self._written_digits = digits
         return self._written
 
     def read(self, key: bytes, is_next: bool) -> bytes:
@@ -318,7 +320,8 @@ class FastPath:
         """Return the bytes of a complete reply."""
         self._requests[method, ITEM, reply.status] += 1
         if reply.status == 200 and not fresh:
-            front, applied = self._head_of_ok(), self.context.node.store.last_applied.index
+            front = self._head_of_ok()
+            applied = self.context.node.store.last_applied.index
             lines = b"%bx-raft-applied: %d\r\n%b" % (front, applied, _lines(reply.headers))
         else:
             lines = STATUS_LINE[reply.status] + _lines(self._default_headers()) + _lines(self.context.standing(fresh=True))
@@ -338,7 +341,8 @@ class FastPath:
         if now >= self._ok_until:
             headers = self._default_headers() + self.context.standing()[:-1]
             if headers != self._ok_headers:
-                self._ok, self._ok_headers = STATUS_LINE[200] + _lines(headers), headers
+                self._ok = STATUS_LINE[200] + _lines(headers)
+                self._ok_headers = headers
             self._ok_until = now + _HEAD_AGE_S
         return self._ok
 
@@ -528,10 +532,12 @@ def _get(target: bytes, head: Head, body_at: int) -> Request | None:
 
 def _call(line: bytes, head: Head, data: bytes, body_at: int) -> Request | None:
     """Return the call with this method and target, like `FastPath.find`."""
-    match, length = _CALL_LINE.fullmatch(line), head.content_length
+    match = _CALL_LINE.fullmatch(line)
+    length = head.content_length
     if match is None or match[1] not in _CALLS or length is None or length > BODY_BYTES_MAX:
         return None
-    endpoint, end = _CALLS[match[1]], body_at + length
+    endpoint = _CALLS[match[1]]
+    end = body_at + length
     if not (head.may_read if endpoint.role is Role.READ else head.may_write):
         return None
     wait_s = int(match[2]) * 0.001 if match[2] else endpoint.default_wait_s

@@ -66,7 +66,8 @@ class ParsingConnection(HttpToolsProtocol):
 
     def __init__(self, **kwargs: Any) -> None:
         super().__init__(**kwargs)
-        self.logger, self.access_log = _errors, False
+        self.logger = _errors
+        self.access_log = False
         self.socket: asyncio.Transport
         self.begun = self.idle_from = NEVER
         self.is_parsing = False
@@ -219,7 +220,8 @@ class ParsingConnection(HttpToolsProtocol):
         if not found or scheme.lower() not in {b"http", b"https"}:
             return
         slash = min(at for at in (rest.find(b"/"), rest.find(b"?"), len(rest)) if at >= 0)
-        authority, path = rest[:slash], rest[slash:]
+        authority = rest[:slash]
+        path = rest[slash:]
         self.url = path if path.startswith(b"/") else b"/" + path
         self.headers[:] = [header for header in self.headers if header[0] != b"host"]
         self.headers.append((b"host", authority.rpartition(b"@")[2]))

@@ -29,7 +29,8 @@ class Cycle(RequestResponseCycle):
         if message["type"] == "http.response.start":
             self.start = message
             return
-        start, self.start = self.start, None
+        start = self.start
+        self.start = None
         if start is not None:
             if not message.get("more_body", False):
                 if self.flow.write_paused and not self.disconnected:

@@ -89,7 +89,8 @@ async def begin_stream(call: Call, body: schema.BackupRequest) -> Reply:
 async def _begin(call: Call, body: schema.BackupRequest, *, as_stream: bool) -> Reply:
     context = call.context
     context.check_expectation(body.expect)
-    raft, store = context.raft(), context.node.store
+    raft = context.raft()
+    store = context.node.store
     if as_stream:
         stream = partial(raft._stream_backup, store, stale=body.stale, skip_damaged=body.skip_damaged)  # noqa: SLF001 (not for applications)
         kept = await context.backups.begin(lambda name: stream(backup_id=name))
@@ -161,7 +162,8 @@ async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> R
     headers = [_attachment(stream.description)]
     if wanted is None:
         return Reply(200, b"", _OCTETS.encode(), tuple(headers), kept.read(range(_ENDLESS)))
-    part, tag = wanted[: len(data)], stream.sha256.encode()
+    part = wanted[: len(data)]
+    tag = stream.sha256.encode()
     size = b"%d" % stream.size_bytes
     headers += [
         (b"etag", b'"%b"' % tag) if tag else (b"x-raft-estimated-size", size),

@@ -139,7 +139,8 @@ async def one_call(call: Call) -> Reply:
 )
 async def batch(call: Call) -> Reply:
     """Start all calls in one turn of the event loop, so that they share an append or a confirmation of leadership."""
-    application, calls = _application(call), call.body.calls
+    application = _application(call)
+    calls = call.body.calls
 
     async def item(body: CommandRequest | QueryRequest) -> BatchItem:
         try:
@@ -158,7 +159,8 @@ async def batch(call: Call) -> Reply:
 
 
 def _failed(call: Call, error: Exception) -> BatchItem:
-    problem, node = as_problem(error), call.context.node
+    problem = as_problem(error)
+    node = call.context.node
     return BatchItem(problem.status, problem=problem_body(problem, metrics_of(node), node.tls))
 
 

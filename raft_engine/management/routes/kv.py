@@ -207,7 +207,8 @@ class KeyValueRoutes:
             hint = "name the keys to delete: DELETE /v1/kv?prefix=sessions/&upto_revision=N"
             raise malformed("prefix and upto_revision are both required", hint)
         revision = parse_count(query["upto_revision"], "upto_revision", 0, REVISION_MAX)
-        prefix, after = _key_in_query(query, "prefix"), _key_in_query(query, "after")
+        prefix = _key_in_query(query, "prefix")
+        after = _key_in_query(query, "after")
         now = asyncio.get_running_loop().time
         deadline = now() + _timeout_s(query)
         await self._until_readable(query)

@@ -20,7 +20,8 @@ def operations_of(request: OperationsRequest) -> tuple[list[Operation], bool]:
     operations: list[Operation] = []
     changes_operators = False
     for operation in request.ops:
-        text, exact = operation.key, operation.key_base64
+        text = operation.key
+        exact = operation.key_base64
         key = exact if text is None else text.encode()
         if key is None or (text is not None and exact is not None):
             raise ValueError("an operation needs either key or key_base64")

@@ -135,7 +135,8 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
     """Return a page in msgpack that holds only the parts named by `content`, which is one of
     `PACKED`. This function blocks.
     """
-    pacer, applied = Pacer(), store.last_applied
+    pacer = Pacer()
+    applied = store.last_applied
     body: dict[str, object] = {"applied": applied.index}
     if content == b"count":
         body["count"] = store.count_with_prefix(prefix, after)

@@ -97,7 +97,8 @@ async def restore(call: Call, body: schema.RestoreRequest) -> Reply:
 async def retire(call: Call, body: schema.RetireRequest) -> Reply:
     """Retire the data directory. A repeated request finds another incarnation, and changes nothing."""
     context = call.context
-    node, retired = context.node, ""
+    node = context.node
+    retired = ""
     async with context.lifecycle_lock:
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
         context.check_expectation(body.expect)

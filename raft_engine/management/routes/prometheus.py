@@ -133,7 +133,8 @@ def _set_aside(aside: SetAside | None, page: _Page) -> None:
 
 def _consensus(metrics: RaftMetrics, page: _Page) -> None:
     """Add the vote, the membership, and the operations that are under way."""
-    vote, effective = metrics.vote, metrics.membership
+    vote = metrics.vote
+    effective = metrics.membership
     page.gauge("raft_vote_term", "Term of this node's vote.", vote.term)
     page.gauge("raft_vote_for", "Id of the node that this node voted for, or 0.", vote.node_id)
     text = "1 if this node voted for the known leader of the term."

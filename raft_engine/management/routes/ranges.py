@@ -30,9 +30,11 @@ def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
         return None
     first, last, length = match.groups()
     if length is not None:
-        begin, end = max(0, size - int(length)), size
+        begin = max(0, size - int(length))
+        end = size
     else:
-        begin, end = int(first), min(size, int(last) + 1) if last else size
+        begin = int(first)
+        end = min(size, int(last) + 1) if last else size
         if last and int(last) < begin:
             return None  # the range is invalid, so it is ignored
     if begin >= end:

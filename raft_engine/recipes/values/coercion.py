@@ -84,7 +84,8 @@ class _Walk:
             raise
 
     def _visit(self, value: Any, annotation: Any) -> Any:
-        cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        cls = get_origin(annotation) or annotation
+        arguments = get_args(annotation)
         if cls in (Any, object):
             return value if self._role is Role.STORED or is_plain(value) else _converted(value, Any)
         if cls in (Union, UnionType):
@@ -107,7 +108,8 @@ class _Walk:
         first option that accepts it, trying Pydantic models last.
         """
         options = sorted(get_args(union), key=lambda it: (not _is_instance(value, bare(it)), bool(model_fields(bare(it)))))
-        role, converted = self._role, list[Any]()
+        role = self._role
+        converted = list[Any]()
         self._role = Role.ARGUMENT if role is Role.RESULT and not _is_instance(value, bare(options[0])) else role
         try:
             for option in options:
@@ -143,8 +145,10 @@ class _Walk:
         """
         if len(values) > SLICE:
             return all(self._fit(values[at : at + SLICE], annotation, *outer) for at in range(0, len(values), SLICE))
-        types, annotation = {*map(type, values)}, bare(annotation)
-        cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        types = {*map(type, values)}
+        annotation = bare(annotation)
+        cls = get_origin(annotation) or annotation
+        arguments = get_args(annotation)
         if types <= _LEAVES.intersection(arguments if cls in (Union, UnionType) else [cls]):
             return True
         if cls in (Any, object):
@@ -190,7 +194,8 @@ class _Walk:
             hints = hints_of(cls)
             if missing := cls.__required_keys__ - value.keys():
                 raise msgspec.ValidationError(f"Object missing required field `{min(missing)}`")
-            keys, items = [*value], [self.visit(item, hints.get(key, Any)) for key, item in value.items()]
+            keys = [*value]
+            items = [self.visit(item, hints.get(key, Any)) for key, item in value.items()]
         else:
             key_type, item_type = (*arguments, Any, Any)[:2]
             keys = [*value] if key_type is Any and SCALARS.issuperset(map(type, value)) else self._keys(value, key_type)

@@ -71,7 +71,8 @@ class ColumnWriter(Writer):
         return has_rows
 
     def _column(self, values: list[Any], levels: int) -> tuple[Any, ...]:
-        types, containers = {*map(type, values)}, set[int]()
+        types = {*map(type, values)}
+        containers = set[int]()
         if types <= kinds.SCALARS or (types & {list, dict} and are_plain(values, containers, levels, LENGTH_MAX)):
             self._note(containers)
             return VALUES, values
@@ -105,7 +106,8 @@ class ColumnWriter(Writer):
         """Encode objects that have the same class and the same names in their `dicts`, if any."""
         slots = {name: [*map(attrgetter(name), values)] for name in slots_of(cls)}  # an empty slot raises an error
         fields = {it: [row[it] for row in dicts] if dicts and it in dicts[0] else slots[it] for it in fields_of(values[0])}
-        shapes, columns = self._shapes_of(cls, kind, values, fields), [*fields.values()]
+        shapes = self._shapes_of(cls, kind, values, fields)
+        columns = [*fields.values()]
         if cls is datetime and {type(value.tzinfo) for value in values} <= {NoneType, timezone, ZoneInfo}:
             columns = [[*map(attrgetter(name), values)] for name in _DATETIME]
         elif cls in (Decimal, UUID):
@@ -141,7 +143,8 @@ class ColumnReader(Reader):
     def _other(self, token: list[Any]) -> list[Any]:
         if token[0] != COLUMN:
             return super()._other(token)
-        numbered, values = self._count, self._column(*token[1])
+        numbered = self._count
+        values = self._column(*token[1])
         self._count, self.has_columns = numbered, True  # objects in columns have no numbers
         return values
 

@@ -69,7 +69,8 @@ class Frozen:
         """The contents of each object, by its address. They keep all objects alive."""
         self._hashes: dict[int, bytes] = {}
         self._pacer = Pacer()
-        contents, found = self._contents, list[Any]([self._root])
+        contents = self._contents
+        found = list[Any]([self._root])
         for item in found:
             cls: type = type(item)
             if cls not in _LEAVES and (address := id(item)) not in contents:
@@ -94,7 +95,8 @@ class Frozen:
 
     def _inside_out(self) -> Iterator[Any]:
         """Yield each object once, after its children unless they lead back to it."""
-        stack, seen = [(self._root, self._children(self._root))], set[int]()
+        stack = [(self._root, self._children(self._root))]
+        seen = set[int]()
         while stack:
             child = next(stack[-1][1], None)
             if child is None:
@@ -130,7 +132,8 @@ def _copier(cls: type) -> Callable[[Any], Contents]:
     """Return the quickest function that copies the contents of an instance. A class or function has
     only its name, and any other object that no snapshot can hold has nothing.
     """
-    kind, layout = kind_of(cls), layout_of(cls)
+    kind = kind_of(cls)
+    layout = layout_of(cls)
     if kind is None:
         return lambda item: (getattr(item, "__qualname__", None),)
     if cls in (list, tuple, set, frozenset):

@@ -87,7 +87,8 @@ NESTING_MAX: Final = 400
 ROWS_MIN: Final = 12
 """Fewer values than this are handled faster one by one than as a column."""
 _PLAIN_TYPES: Final = SCALARS | {list, dict}
-_BIG_INT, _ODD_TEXT = 1, 2
+_BIG_INT = 1
+_ODD_TEXT = 2
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -490,7 +491,8 @@ class Reader:
             return shape
         assert kind is not None, "it equals a kind"
         if shape.name is not None:
-            declared, slots = declared_fields(cls), slots_of(cls)
+            declared = declared_fields(cls)
+            slots = slots_of(cls)
             marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
             unknown = [name for name in shape.fields if name not in declared and name not in slots]
             has_place = kind is not STRUCT and cls.__dictoffset__ != 0
@@ -503,7 +505,8 @@ class Reader:
             shape.is_simple = (
                 kind is OBJECT and not (slots or shape.dropped) and has_place and declared.keys() <= marks.keys()
             )
-        shape.cls, shape.kind = cls, kind
+        shape.cls = cls
+        shape.kind = kind
         return shape
 
     def _empty(self, shape_number: int) -> tuple[Shape, Any, int | None]:
@@ -563,7 +566,9 @@ def _object(shape: Shape, value: Any, parts: list[Any], *, is_old: bool) -> Any:
     Raises:
         ValueError, KeyError: This version of the class cannot hold the data.
     """
-    cls, fields, parts = shape.cls, dict(zip(shape.fields, parts, strict=False)), parts[len(shape.fields) :]
+    cls = shape.cls
+    fields = dict(zip(shape.fields, parts, strict=False))
+    parts = parts[len(shape.fields) :]
     for name in shape.dropped:
         del fields[name]
     if shape.kind is STRUCT:

@@ -20,7 +20,9 @@ import msgspec
 from raft_engine.recipes.values.annotations import TWIN, hints_of, model_fields
 from raft_engine.recipes.values.kinds import SCALARS, kind_of, rank
 
-NEEDED, DEFAULT, EXTRA = "-", "d", "x"
+NEEDED = "-"
+DEFAULT = "d"
+EXTRA = "x"
 """The marks of an object's attributes: a field with data, a field at its default, and not a field."""
 NO_DEFAULT: Final = object()
 _PRIVATE: Final = "__pydantic_private__"
@@ -103,7 +105,8 @@ def _field(annotation: Any, default: Any, factory: Any) -> Field:
 
 def marks_of(cls: type, fields: dict[str, Any]) -> str:
     """Return one mark for each attribute of an object."""
-    declared, marks = declared_fields(cls), ""
+    declared = declared_fields(cls)
+    marks = ""
     for name, value in fields.items():
         field = declared.get(name)
         marks += (

@@ -31,7 +31,8 @@ def convert(value: Any, annotation: Any) -> Any:
         return msgspec.convert(value, annotation)
     except Exception as error:  # noqa: BLE001 (a validator of the application may raise anything)
         problem = msgspec.ValidationError(str(error))
-    cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    cls = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
     if value is None or cls in SCALARS:
         return value
     if cls in (Union, UnionType):

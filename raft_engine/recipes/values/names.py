@@ -89,7 +89,8 @@ class Names:
         if cls in self._seen or kind_of(cls) is None or (is_for_models and not in_model):
             return
         self._seen.add(cls)
-        name, long = cls.__name__, f"{cls.__module__}:{cls.__qualname__}"
+        name = cls.__name__
+        long = f"{cls.__module__}:{cls.__qualname__}"
         if _is_engines(cls) and not (self._is_version_3 and name in _ENGINES_IN_VERSION_3):
             name = f"raft.{name}"
         self._add(long if is_for_models or name in self._by_name else name, cls, cls)

@@ -102,7 +102,8 @@ def _batches(pairs: Iterator[tuple[Any, Any]], collect: Any) -> Iterator[bytes]:
         size = _size(item) if isinstance(item, _CONTAINERS) else 0
         if size > SLICE:
             yield _without_head(batch, collect)
-            batch, weight = [], 0
+            batch = []
+            weight = 0
             if collect is dict:
                 yield encode(key)
             yield from _pieces(item)
@@ -111,13 +112,15 @@ def _batches(pairs: Iterator[tuple[Any, Any]], collect: Any) -> Iterator[bytes]:
         weight += 1 + size
         if weight >= SLICE:
             yield _without_head(batch, collect)
-            batch, weight = [], 0
+            batch = []
+            weight = 0
     yield _without_head(batch, collect)
 
 
 def _size(container: Any) -> int:
     """Count the items at all levels. The count stops soon after it passes `SLICE`."""
-    size, todo = 0, [container]
+    size = 0
+    todo = [container]
     while todo:
         found = todo.pop()
         size += len(found)

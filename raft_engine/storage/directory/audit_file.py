@@ -48,7 +48,8 @@ class AuditFile:
             if size + len(line) >= self._file_bytes and size:
                 self._files.close(file)
                 self._move_older()
-                file, size = self._files.open(self._path, create=True), 0
+                file = self._files.open(self._path, create=True)
+                size = 0
             # A full disk may have cut off the previous line.
             is_torn = size > 0 and self._files.pread(file, 1, size - 1) != b"\n"
             self._files.pwrite(file, b"\n" * is_torn + line + b"\n", size)
@@ -63,7 +64,8 @@ class AuditFile:
         """
         for path in filter(self._files.exists, map(self._numbered, range(FILES_KEPT))):
             with open_file(self._files, path, write=False) as file:
-                end, rest = self._files.size(file), b""
+                end = self._files.size(file)
+                rest = b""
                 while end:
                     start = max(0, end - _READ_BYTES)
                     rest, *lines = (self._files.pread(file, end - start, start) + rest).split(b"\n")

@@ -213,7 +213,8 @@ class DataDir:
         Args:
             took_part: see `KnownBoot`.
         """
-        where, last = addresses or {}, took_part or {}
+        where = addresses or {}
+        last = took_part or {}
         kept = tuple(KnownBoot(*peer, boot, where.get(peer, ""), last.get(peer)) for peer, boot in sorted(known.items()))
         with self._identity_lock:
             if kept != self._identity.known:
@@ -305,7 +306,8 @@ class DataDir:
             if log.state().last.index > 0:
                 self.mark_log_created()
             undo.pop_all()
-        self._log, self._snapshots = log, snapshots
+        self._log = log
+        self._snapshots = snapshots
 
     def keep_spare_point(self) -> None:
         """Describe the newest snapshot beside the log, until the stores are closed."""

@@ -171,7 +171,8 @@ def remove_tree(path: Path, files: Files) -> None:
 
 
 def _finish(path: Path, plan: _Plan, files: Files) -> None:
-    comes, goes = path / plan.comes, path / plan.goes
+    comes = path / plan.comes
+    goes = path / plan.goes
     if plan.goes:
         make_directory(goes, files)
         if not files.exists(goes / REPLACED_NAME):

@@ -60,7 +60,8 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
             if is_replaced(directory, files) and _is_of_present_cluster(directory, path, files):
                 kept = None if held is None else _ONLY_COPY
             elif is_replaced(directory, files):
-                held, kept = BEFORE_LOG, _ONLY_COPY
+                held = BEFORE_LOG
+                kept = _ONLY_COPY
                 with suppress(StorageError, FileNotFoundError):
                     if (identity := load_identity(directory, files)) is not None:
                         held = continues.get(identity.cluster_id, BEFORE_LOG)

@@ -155,7 +155,8 @@ def finish_interrupted(path: Path, files: Files) -> None:
 def _new_wipe(path: Path, files: Files) -> Wipe:
     """Return the plan of a wipe; the caller sets its barrier."""
     hard_state, stored = _kept(path, files)
-    retires, retired_before = "", stored.retired
+    retires = ""
+    retired_before = stored.retired
     if files.exists(path / LOG_DIRECTORY):
         found = read_generation(path, files)
         retires = (found or new_generation(files)) if belongs(found, stored) else ""
@@ -234,7 +235,8 @@ def _name_older_wipes(path: Path, files: Files) -> None:
     hard_state, stored = _kept(path, files)
     if stored.generation:
         return
-    retired, recovery = "", hard_state.recovery
+    retired = ""
+    recovery = hard_state.recovery
     notes = (note for note in notes_in(path, files) if note.recovery == recovery)
     newest = max(notes, key=lambda note: age_of(note.retired), default=None)
     if newest is not None and files.exists(path / newest.retired / LOG_DIRECTORY / MARKS_NAME):
@@ -249,7 +251,8 @@ def _name_older_wipes(path: Path, files: Files) -> None:
 
 
 def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
-    retired, aside = path / plan.retired, path / plan.aside
+    retired = path / plan.retired
+    aside = path / plan.aside
     if not files.exists(aside / NOTE_NAME):
         make_directory(aside, files)
         present = _kept(path, files)[0].recovery

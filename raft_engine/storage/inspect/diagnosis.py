@@ -89,13 +89,19 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     Args:
         membership: The newest membership that the directory is known to hold, if there is one.
     """
-    kinds, parts = {Kind(problem["kind"]) for problem in problems}, {problem["part"] for problem in problems}
+    kinds = {Kind(problem["kind"]) for problem in problems}
+    parts = {problem["part"] for problem in problems}
     node = str(node_id) if node_id is not None else "NODE"
-    place, file, sudo = quote(str(directory)), "FILE", ""
+    place = quote(str(directory))
+    file = "FILE"
+    sudo = ""
     move_away = f"mv {place} {place}.lost"
-    start, start_stopped = command_line("raft-engine serve --config node.toml"), command_line(SERVE_STOPPED)
+    start = command_line("raft-engine serve --config node.toml")
+    start_stopped = command_line(SERVE_STOPPED)
     if here().is_service:  # its directory may be a link or a mount point, and its unit stays up on damage
-        place, file, sudo = quote(str(directory.resolve())), SAVED_KEYS, "sudo "
+        place = quote(str(directory.resolve()))
+        file = SAVED_KEYS
+        sudo = "sudo "
         move_away = "sudo sh -c " + quote(
             f"systemctl stop {SERVICE} && mkdir -m 700 {place}.lost && mv {place}/* {place}.lost"
         )

@@ -57,7 +57,8 @@ def _as_in_locks(path: Path) -> str:
         fields = dict(line.split(":", 1) for line in Path(f"/proc/self/fdinfo/{descriptor}").read_text("ascii").splitlines())
     finally:
         os.close(descriptor)
-    major, minor = os.major(status.st_dev), os.minor(status.st_dev)
+    major = os.major(status.st_dev)
+    minor = os.minor(status.st_dev)
     for line in _MOUNTS.read_text("utf-8", "replace").splitlines():
         # 36 35 98:0 /mnt1 /mnt2 rw,noatime - ext3 /dev/root rw
         mount, _parent, device, *_rest = line.split()

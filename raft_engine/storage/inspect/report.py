@@ -287,7 +287,8 @@ class _Inspection:
         self._knows_vote = True
         if not is_whole:
             self.notes.append(f"one of the two copies in {HARD_STATE_NAME} is not valid; the next start repairs it")
-        vote, recovery = hard_state.vote, hard_state.recovery
+        vote = hard_state.vote
+        recovery = hard_state.recovery
         return {
             "vote": {"term": vote.term, "node_id": vote.node_id, "committed": vote.committed},
             "recovery": None if recovery is None else {"until": log_id_report(recovery.until), "reason": recovery.reason},
@@ -303,7 +304,9 @@ class _Inspection:
         found = segment_paths(directory, self._files)
         paths = [found[first] for first in sorted(found) if first <= marks.newest]
         self._inspect(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
-        outline, last, segments = Outline(LogIndex(0)), marks.purged, list[Report]()
+        outline = Outline(LogIndex(0))
+        last = marks.purged
+        segments = list[Report]()
         sealed: _Sealed | None = None
         self._log = None
         for path in paths:
@@ -406,8 +409,10 @@ class _Inspection:
 
     def _is_trusted(self, report: Report, point: LogId | None) -> bool:
         """Return False, and add the problem, if even data that pass their checksums are not this cluster's."""
-        directory, identity = self._path / STATE_MACHINE_DIRECTORY, self.found_identity
-        note, cluster_id = read_state_note(directory), report.get("cluster_id", "")
+        directory = self._path / STATE_MACHINE_DIRECTORY
+        identity = self.found_identity
+        note = read_state_note(directory)
+        cluster_id = report.get("cluster_id", "")
         if note.reason:
             self.notes.append(f"the running node has found damage in its state machine: {note.reason}")
         if note.is_copy:

@@ -144,15 +144,23 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     Raises:
         NewerFormat: A later version wrote a record.
     """
-    seals, is_reused = header.seals, header.is_reused
+    seals = header.seals
+    is_reused = header.is_reused
     scan = Scan(array("I"), header.previous, [], [], SEGMENT_HEADER_BYTES, len(data) if is_reused else _data_end(data))
-    offset, index, data_end = SEGMENT_HEADER_BYTES, int(header.first_index), scan.data_end
+    offset = SEGMENT_HEADER_BYTES
+    index = int(header.first_index)
+    data_end = scan.data_end
     believed_until = offset if is_reused else data_end
-    written, batch = offset, 0
-    run, term_min = (-1, -1), header.previous.term
+    written = offset
+    batch = 0
+    run = (-1, -1)
+    term_min = header.previous.term
     last_index = index + len(data) if upto is None else upto
     last_header_at = len(data) - HEADER_BYTES
-    view, unpack, crc32, note = memoryview(data), HEADER.unpack_from, zlib.crc32, scan.offsets.append
+    view = memoryview(data)
+    unpack = HEADER.unpack_from
+    crc32 = zlib.crc32
+    note = scan.offsets.append
     seal_mark = seals.mark
     reason = ""
     while offset < data_end and index <= last_index:
@@ -164,7 +172,8 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
             if seal is not None:
                 scan.durable = max(scan.durable, seal.durable)
                 offset += seals.size
-                written, batch = offset + seal.batch_bytes, seal.batch_bytes
+                written = offset + seal.batch_bytes
+                batch = seal.batch_bytes
                 if batch and seals.is_whole(data, offset, seal):
                     believed_until = written
                 continue
@@ -203,7 +212,8 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 break
             scan.memberships.append(StoredMembership(LogId(Term(term), NodeId(node_id), LogIndex(index)), membership))
         if (term, node_id) != run:
-            run, term_min = (term, node_id), term
+            run = (term, node_id)
+            term_min = term
             scan.runs.append(LogRun(LogIndex(index), Term(term), NodeId(node_id)))
         note(offset)
         batch = 0

@@ -97,7 +97,8 @@ def make_index(header: SegmentHeader, found: Scan, next_salt: int, content_crc: 
     segment.
     """
     offsets_crc = zlib.crc32(_to_bytes(found.offsets))
-    runs, memberships = tuple(found.runs), tuple(found.memberships)
+    runs = tuple(found.runs)
+    memberships = tuple(found.memberships)
     return SegmentIndex(header, found.last, found.end, next_salt, offsets_crc, content_crc, runs, memberships)
 
 

@@ -67,7 +67,9 @@ class Outline:
         then begins at the next entry.
         """
         if self.upto <= upto:
-            self.runs, self.memberships, self.upto = [], [], upto
+            self.runs = []
+            self.memberships = []
+            self.upto = upto
             return
         current = bisect_right(self.runs, upto + 1, key=lambda run: run.first_index) - 1
         if current >= 0:

@@ -144,7 +144,8 @@ class SegmentReader:
         with self.lock:
             index = segment.index
             assert index is not None, "a sealed segment has an index"
-            segment.index, segment.offsets = None, table
+            segment.index = None
+            segment.offsets = table
             self._tables.pop(segment, None)
             return index
 
@@ -170,7 +171,8 @@ class SegmentReader:
         """Return the entries, or None if entries were removed from the log meanwhile."""
         with self.lock:
             changes = self._changes
-            first, last = self.purged.index + 1, self._segments[-1].last_index if self._segments else 0
+            first = self.purged.index + 1
+            last = self._segments[-1].last_index if self._segments else 0
         if after + 1 < first or upto > last or upto <= after:
             raise StorageError(
                 f"entries {after + 1} to {upto} are not in the log ({first} to {last})", path=str(self._directory)
@@ -237,7 +239,8 @@ class SegmentReader:
         if the index is invalid, from the records.
         """
         with self.lock:
-            table, index = segment.offsets, segment.index
+            table = segment.offsets
+            index = segment.index
         if table is not None:
             return table
         assert index is not None, "the active segment's table is always in memory"

@@ -103,13 +103,15 @@ class Seals:
 
     def behind(self, data: bytes, since: int) -> Before:
         """Return the combined result of all seals at or after `since`."""
-        durable, written = 0, since
+        durable = 0
+        written = since
         mark = self.mark.to_bytes(4, "little")
         at = data.find(mark, since)
         while at >= 0:
             seal = self.at(data, at)
             if seal is not None:
-                durable, written = max(durable, seal.durable), at + self.size + seal.batch_bytes
+                durable = max(durable, seal.durable)
+                written = at + self.size + seal.batch_bytes
             at = data.find(mark, at + 1)
         return Before(durable, written)
 

@@ -452,7 +452,8 @@ class SegmentLog:
 
     def _seal(self, segment: Segment, following: SegmentHeader) -> None:
         """Begin to write the index of a full segment, for later starts."""
-        descriptor, offsets = _open_file(segment), segment.offsets
+        descriptor = _open_file(segment)
+        offsets = segment.offsets
         assert offsets is not None, "the active segment's table is in memory"
         segment.descriptor = None
         self._index_writer.begin(segment, segment.seal(following), descriptor, offsets)
@@ -529,7 +530,8 @@ class SegmentLog:
     def _close(self, segment: Segment) -> None:
         self._reader.forget(segment)
         if segment.descriptor is not None:
-            descriptor, segment.descriptor = segment.descriptor, None
+            descriptor = segment.descriptor
+            segment.descriptor = None
             self._files.close(descriptor)
 
     def _zero_tail(self, segment: Segment, until: int) -> None:
@@ -591,7 +593,8 @@ class SegmentLog:
                 self._files.unlink(self.directory / name)
 
     def _load(self, found: dict[LogIndex, Path]) -> None:
-        marks, firsts = self._marks, sorted(found)
+        marks = self._marks
+        firsts = sorted(found)
         purged = {first for first, next_first in pairwise(firsts) if next_first <= marks.purged.index + 1}
         paths = [found[first] for first in firsts if first <= marks.newest and first not in purged]
         check_segment_names(paths, marks, self.directory)

@@ -115,7 +115,8 @@ class SpareSegment:
                 return 0
             self._is_cancelled = True  # zeros that are written from now on would count as freed space
             self._wait()
-            self.is_dropped, self._is_cancelled = True, False
+            self.is_dropped = True
+            self._is_cancelled = False
             for path in filter(self._files.exists, [*self._old, self._path, self._building]):
                 descriptor = unname(self._files, path)
                 unnamed.callback(self._files.close, descriptor)

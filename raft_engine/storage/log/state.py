@@ -42,9 +42,11 @@ class Segment:
     def sealed(cls, path: Path, size: int, index: SegmentIndex, *, is_verified: bool) -> Segment:
         """Return a full segment as described by its index."""
         segment = cls(path, index.header, size)
-        segment.offsets, segment.count = None, index.count
+        segment.offsets = None
+        segment.count = index.count
         segment.end = segment.durable = index.end
-        segment.index, segment.is_verified = index, is_verified
+        segment.index = index
+        segment.is_verified = is_verified
         return segment
 
     @classmethod

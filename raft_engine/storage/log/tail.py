@@ -32,7 +32,8 @@ class Tail:
         self._descriptor = segment.descriptor
         self._limit = limit
         self._lock = lock
-        self._term, self._node_id = last.term, last.node_id
+        self._term = last.term
+        self._node_id = last.node_id
         self._last_index: int = last.index
         self._offsets: list[int] = []
         """Where the records of the append in progress begin."""
@@ -46,8 +47,10 @@ class Tail:
     def begin(self, entries: list[Entry], appender: Appender, *, quiet: bool) -> bool:
         """Pass the entries to `appender` if they form a plain append, and return whether they did."""
         assert not self._offsets, "the append before is not durable yet"
-        seals, start = self._segment.seals, self._end
-        end, index = start + seals.size, self._last_index
+        seals = self._segment.seals
+        start = self._end
+        end = start + seals.size
+        index = self._last_index
         offsets: list[int] = []
         parts: list[bytes] = []
         for entry in entries:
@@ -61,7 +64,8 @@ class Tail:
         checksums = checksums_of(parts) if seals.covers_batches else b""
         parts.insert(0, seals.encode(start, start, end - start - seals.size, checksums))
         appender.begin(self._descriptor, start, b"".join(parts), seals.encode(end, end), quiet)
-        self._offsets, self._end = offsets, end
+        self._offsets = offsets
+        self._end = end
         return True
 
     def note_durable(self) -> None:

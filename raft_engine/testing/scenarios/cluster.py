@@ -304,7 +304,9 @@ class Cluster:
 
     def _replicate(self, actor: Actor, command: ReplicateEntries) -> None:
         entries = tuple(actor.view.read(command.prev.index, command.upto))
-        vote, session, check = command.vote, command.session, command.check
+        vote = command.vote
+        session = command.session
+        check = command.check
         request = AppendRequest(vote, session, check, command.round, command.prev, command.committed, entries)
         self.flights.append(Flight(actor.me, command.target, request))
 
@@ -319,17 +321,20 @@ class Cluster:
             self._store(actor, command)
 
     def _chunk(self, command: SendSnapshotChunk) -> SnapshotChunk:
-        meta, offset = command.meta, command.offset
+        meta = command.meta
+        offset = command.offset
         size = 1 if command.first_byte_only else self.config.snapshot_max_chunk_size_bytes
         end = min(offset + size, meta.size_bytes)
-        data, done = b"s" * (end - offset), end == meta.size_bytes
+        data = b"s" * (end - offset)
+        done = end == meta.size_bytes
         return SnapshotChunk(command.vote, command.session, command.round, meta, offset, data, done)
 
     def _store(self, actor: Actor, command: StoreSnapshotChunk) -> None:
         """Store a chunk as the storage's `receive` does: skip data that exist already, refuse a
         gap.
         """
-        chunk, meta = command.chunk, command.chunk.meta
+        chunk = command.chunk
+        meta = command.chunk.meta
         have = actor.received[1] if actor.received[0] == meta.snapshot_id else 0
         if chunk.offset <= have:
             have = max(have, chunk.offset + len(chunk.data))
@@ -398,7 +403,8 @@ def describe(message: Message) -> tuple[str, str]:
             return "Accepted", f"T{message.vote.term} upto={message.matching.index}"
         return "Refused", f"T{message.vote.term} prev={short(message.conflict)} its-last={short(message.last)}"
     if isinstance(message, SnapshotChunk):
-        end, size = message.offset + len(message.data), message.meta.size_bytes
+        end = message.offset + len(message.data)
+        size = message.meta.size_bytes
         part = "" if end - message.offset == size else f" bytes={message.offset}..{end} of {size}"
         return "Snapshot", f"T{message.vote.term} upto={short(message.meta.last_log_id)}{part}"
     if isinstance(message, SnapshotChunkResponse):

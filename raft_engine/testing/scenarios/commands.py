@@ -242,7 +242,8 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
             raise ScenarioError(f"{kind!r} is no kind of message{nearest(kind, list(KINDS))}")
 
     def meant(flight: Flight) -> bool:
-        sender, target = str(flight.sender.node_id), str(flight.target.node_id)
+        sender = str(flight.sender.node_id)
+        target = str(flight.target.node_id)
         on_link = not links or any(one in {"", sender} and other in {"", target} for one, other in links)
         return on_link and (not kinds or describe(flight.message)[0] in kinds)
 
@@ -391,7 +392,8 @@ def write(cluster: Cluster, words: Words) -> None:
     if "last" in line.options:
         last = _entry_at(cluster, number, int(line.options["last"])).log_id
         expect = msgspec.structs.replace(expect, last_log_id=last)
-    ticket, commit = cluster.ticket(f"write {text}"), cluster.ticket(f"write {text} (commit)")
+    ticket = cluster.ticket(f"write {text}")
+    commit = cluster.ticket(f"write {text} (commit)")
     _ask(cluster, number, WriteRequested(ticket, None if text == "blank" else text.encode(), expect, commit))
 
 
@@ -425,7 +427,8 @@ def purge(cluster: Cluster, words: Words) -> None:
 def transfer(cluster: Cluster, words: Words) -> None:
     """transfer N M [wait=MS]: ask leader N to transfer leadership to M."""
     line = _read(words, options=["wait"], plain=2)
-    to, wait_ms = NodeId(int(line.plain[1])), line.number("wait", WAIT_MS)
+    to = NodeId(int(line.plain[1]))
+    wait_ms = line.number("wait", WAIT_MS)
     _ask(cluster, line.plain[0], TransferLeaderRequested(cluster.ticket("transfer"), to, wait_ms))
 
 
@@ -438,7 +441,8 @@ def stepdown(cluster: Cluster, words: Words) -> None:
 def arm(cluster: Cluster, words: Words) -> None:
     """arm N M [ttl=MS]: permit node M, at leader N, to revert once."""
     line = _read(words, options=["ttl"], plain=2)
-    to, ttl_ms = NodeId(int(line.plain[1])), line.number("ttl", 0)
+    to = NodeId(int(line.plain[1]))
+    ttl_ms = line.number("ttl", 0)
     _ask(cluster, line.plain[0], AllowNextRevertRequested(cluster.ticket("arm"), to, allow=True, ttl_ms=ttl_ms))
 
 
@@ -479,7 +483,9 @@ def voters(cluster: Cluster, words: Words) -> None:
     """
     line = _read(words, flags=["retain"], options=["expect"])
     wanted = frozenset(NodeId(int(word)) for word in line.plain[1:])
-    ticket, retain, expect = cluster.ticket("voters"), bool(line.flags), _expect_members(cluster, line)
+    ticket = cluster.ticket("voters")
+    retain = bool(line.flags)
+    expect = _expect_members(cluster, line)
     _ask(cluster, line.plain[0], MembershipChangeRequested(ticket, WAIT_MS, wanted, retain, expect=expect))
 
 
@@ -549,7 +555,8 @@ def members(cluster: Cluster, words: Words) -> None:
         if actor.engine is None:
             continue
         metrics = actor.engine.metrics(cluster.time(actor))
-        now, committed = metrics.membership, metrics.committed_membership
+        now = metrics.membership
+        committed = metrics.committed_membership
         note = "" if now == committed else f", committed: {short(committed.log_id)} {committed.membership}"
         cluster.say(f"{actor.number}: {short(now.log_id)} {now.membership}{note}")
 

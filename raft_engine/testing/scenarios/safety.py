@@ -37,7 +37,8 @@ class Safety:
         self._check_committed(state)
 
     def _check_leader(self, state: RaftState) -> None:
-        term, me = state.term, state.me
+        term = state.term
+        me = state.me
         newest = max(self._leaders, default=0)
         first = self._leaders.setdefault(term, me)
         assert first == me, f"two leaders in term {term}: nodes {first.node_id} and {me.node_id}"
@@ -53,7 +54,8 @@ class Safety:
             assert log_id is not None, f"node {state.me.node_id} commits entry {index}, which no node committed before"
             self._committed.append(log_id)
         for index in range(max(state.log.purged.index, 1), state.committed + 1):
-            mine, first = state.log.get(index), self._committed[index - 1]
+            mine = state.log.get(index)
+            first = self._committed[index - 1]
             assert mine == first, f"node {state.me.node_id} has committed {mine}, another node {first}"
 
     def applied(self, upto: LogId, digest: bytes) -> None:

@@ -110,18 +110,23 @@ class Clients:
 
     def write(self, node: SimNode | None = None) -> None:
         chance = self._writing
-        key, client, roll = chance.choice(KEYS), chance.randrange(CLIENTS), chance.random()
+        key = chance.choice(KEYS)
+        client = chance.randrange(CLIENTS)
+        roll = chance.random()
         node = node or self._simulation.choose_node(self._leader, chance)
         self._numbers += 1
         number = self._numbers
-        value, identity = f"v{number}", f"w{number}".encode() if chance.random() < 0.5 else None
-        kind, expected = "put", None
+        value = f"v{number}"
+        identity = f"w{number}".encode() if chance.random() < 0.5 else None
+        kind = "put"
+        expected = None
         known = self._last_read.get(key)
         if roll < 0.08:
             kind = "delete"
             data = encode_delete(key.encode(), None, identity)
         elif roll < 0.25 and key in self._last_read:
-            kind, expected = "cas", known[0] if known is not None else None
+            kind = "cas"
+            expected = known[0] if known is not None else None
             condition = Condition(known[1]) if known is not None else Condition(absent=True)
             data = encode_put(key.encode(), value.encode(), condition, identity)
         else:
@@ -175,7 +180,9 @@ class Clients:
 
     def read(self, node: SimNode | None = None) -> None:
         chance = self._reading
-        key, client, roll = chance.choice(KEYS), chance.randrange(CLIENTS), chance.random()
+        key = chance.choice(KEYS)
+        client = chance.randrange(CLIENTS)
+        roll = chance.random()
         node = node or self._simulation.choose_node(self._leader, chance)
         if node.engine is None:
             return
@@ -184,7 +191,8 @@ class Clients:
         if mode == "stale":
             self._see(operation, node)
             return
-        floor, asked_at = self.acknowledged_index, self._simulation.now
+        floor = self.acknowledged_index
+        asked_at = self._simulation.now
 
         def answered(outcome: Outcome) -> None:
             if not isinstance(outcome, ReadOutcome):
@@ -235,7 +243,8 @@ class Clients:
             for index, key, value in self._simulation.checks.writes()
         ]
         self._fit_the_log()
-        stale, other = [], []
+        stale = []
+        other = []
         for number, item in enumerate(self.history):
             if item.mode == "stale":
                 stale.append(StaleRead(("stale", item.node, item.start_number), item.key, item.result, item.index))
@@ -252,7 +261,8 @@ class Clients:
         """Check that an operation which was answered before another operation was called has taken
         effect before that other operation.
         """
-        floor, last = 0, None
+        floor = 0
+        last = None
         calls = [(item.invoked_at, 1, number) for number, item in enumerate(self.history) if _is_placed(item)]
         ends = [(item.returned_at or 0.0, 0, number) for number, item in enumerate(self.history) if _is_placed(item)]
         # Operations that touch at one instant are concurrent: an end at the time of a call counts
@@ -269,7 +279,8 @@ class Clients:
                 f"client history: {item} took effect before {other}, which was over when it was called"
             )
             if item.index > floor:
-                floor, last = item.index, item
+                floor = item.index
+                last = item
 
 
 def _is_placed(operation: ClientOperation) -> bool:

@@ -227,7 +227,8 @@ class SimCluster(ABC):
             other = node.handshakes.accepted_from.get(target, other)
         if other.me != target or other.engine is None:
             return
-        start_number, event = other.start_number, MessageReceived(node.me, message)
+        start_number = other.start_number
+        event = MessageReceived(node.me, message)
         lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
 
         def arrive() -> None:

@@ -52,7 +52,9 @@ class Copies:
     """Causes these faults, and repairs the nodes that are excluded because of them."""
 
     def __init__(self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns) -> None:
-        self._clients, self._operators, self._returns = clients, operators, returns
+        self._clients = clients
+        self._operators = operators
+        self._returns = returns
         self._simulation = simulation
         self._some = simulation.any_node
         self._chance = simulation.chaos.stream("copies")
@@ -75,8 +77,12 @@ class Copies:
 
     def _copy(self, serial: int, dice: random.Random) -> None:
         """Copy a directory now and put the copy in its place later, mostly at the worst moment."""
-        node, delay, stops, worst = self._some(dice), dice.random() ** 2 * 3000, dice.random() < 0.3, dice.random() < 0.7
-        returns, stays = dice.random() < 0.5, dice.choice([0, 1000, 1000]) + dice.random() * 300
+        node = self._some(dice)
+        delay = dice.random() ** 2 * 3000
+        stops = dice.random() < 0.3
+        worst = dice.random() < 0.7
+        returns = dice.random() < 0.5
+        stays = dice.choice([0, 1000, 1000]) + dice.random() * 300
         if not self._is_sound(node) or node.engine is None:
             return
         leader = self._simulation.leader()
@@ -84,7 +90,8 @@ class Copies:
         if worst and leader is not None and leader is not node:
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
         in_order = stops and self._stop_in_order(node)
-        image, me = self._copied(node), node.me
+        image = self._copied(node)
+        me = node.me
         if node.engine is None:
             self._simulation.at(dice.random() * 300, lambda: self._simulation.restart(node))
 
@@ -115,7 +122,8 @@ class Copies:
 
         If the copy has participated, choose the worst moment.
         """
-        simulation, leader = self._simulation, self._simulation.leader()
+        simulation = self._simulation
+        leader = self._simulation.leader()
         if node.disk is not image.disk or node.under_repair or node.broken or simulation.chaos.is_over:
             return
         if node.takes_no_part and node.previous_disk is original:
@@ -210,7 +218,9 @@ class Copies:
         """Start a second process on copied files or on an image of the machine. A process cannot
         detect an image by itself.
         """
-        node, is_image, lasts = self._some(dice), dice.random() < 0.5, dice.random() * 4000
+        node = self._some(dice)
+        is_image = dice.random() < 0.5
+        lasts = dice.random() * 4000
         if node.handshakes is None or not self._is_sound(node) or self._is_alone(node):
             return
         self._simulation.note_fault(serial, "clone", node.me, f", an image: {is_image}", lasts_ms=lasts)
@@ -242,7 +252,8 @@ class Copies:
 
     def _undo(self, serial: int, dice: random.Random) -> None:
         """Restore the data that a random wipe has retired, if the node permits it."""
-        node, roll = self._some(dice), dice.random()
+        node = self._some(dice)
+        roll = dice.random()
         if not self._is_sound(node):
             return
         names = [name for name in node.files.names(DATA) if name.startswith("retired-")]
@@ -405,7 +416,9 @@ class WorstMoment:
         bystanders = sorted(simulation.nodes.keys() - {leader.node_id, node.node_id})
         self._away = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
         self._is_early = is_early
-        self._leader, self._node, self._simulation = leader, node, simulation
+        self._leader = leader
+        self._node = node
+        self._simulation = simulation
         self._repair = simulation.network.close(
             {pair for number in self._away for pair in both_ways(number, simulation.nodes)}
         )

@@ -117,8 +117,10 @@ class Confirming:
         go_on()
 
     def _ask(self, peer: PeerId, claims: Boot | None, heard: Heard) -> None:
-        simulation, node = self._node.simulation, self._node
-        other, start_number = simulation.nodes[peer.node_id], node.start_number
+        simulation = self._node.simulation
+        node = self._node
+        other = simulation.nodes[peer.node_id]
+        start_number = node.start_number
 
         def ask() -> None:
             if other.handshakes is None or claims is None:

@@ -679,7 +679,8 @@ def _survivors(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
     yield "sizes without content", [_emptied(change) for change in pending]
     for number, change in enumerate(pending):
         if isinstance(change, Write):
-            earlier, later = pending[:number], pending[number + 1 :]
+            earlier = pending[:number]
+            later = pending[number + 1 :]
             for at in _tears(change):
                 head, tail = _torn(change, at)
                 yield f"change {number} torn: its first {at} bytes", [*earlier, head]

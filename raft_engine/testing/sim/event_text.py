@@ -225,7 +225,8 @@ def _write(data: bytes) -> str:
 
 
 def _range(entries: Sequence[Entry]) -> str:
-    first, last = entries[0], entries[-1]
+    first = entries[0]
+    last = entries[-1]
     return _id(first.log_id) if first is last else f"{_id(first.log_id)} to {_id(last.log_id)}"
 
 

@@ -88,7 +88,8 @@ class FileStore(MemoryStore, SendsFile):
 
     def _commit(self) -> int:
         """Replace the file atomically, but not durably, and return its size."""
-        files, data = self._files, encode_file(self)
+        files = self._files
+        data = encode_file(self)
         writing = self._path.with_name("writing")
         if files.exists(writing):
             files.unlink(writing)

@@ -79,7 +79,8 @@ class Handshakes:
 
     def accepts(self, dialer: Process, lineage: Lineage) -> bool:
         """Return whether this node accepts a process that reports these starts."""
-        peer, engine = dialer.me, self._node.engine
+        peer = dialer.me
+        engine = self._node.engine
         is_wiped = engine is not None and engine.state.membership.is_empty
         is_member = engine is not None and (
             peer in self.boots.known if is_wiped else engine.state.membership.is_member(peer)

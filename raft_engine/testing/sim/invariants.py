@@ -183,7 +183,8 @@ class Checks:
             engine = other.engine
             if other is winner or engine is None or engine.state.leader is None or engine.state.vote.term >= term:
                 continue
-            state, leader = engine.state, engine.state.leader
+            state = engine.state
+            leader = engine.state.leader
             has_lease = leader.transfer is None and not leader.lease_given_up and state.committed >= leader.first_index
             if not has_lease or simulation.lease_is_void():
                 continue
@@ -230,7 +231,8 @@ class Checks:
         )
 
     def _configuration_follows(self, entry: Entry) -> None:
-        new, old = decode_membership(entry.data), self._configuration
+        new = decode_membership(entry.data)
+        old = self._configuration
         self._configuration = new
         if old is None or not old.configs:
             return

@@ -102,7 +102,8 @@ class History:
 
     def done(self, operation: Operation, now: float, result: Hashable = None) -> None:
         """Record the answer of an operation."""
-        operation.returned, operation.result = now, result
+        operation.returned = now
+        operation.result = result
 
     def refused(self, operation: Operation) -> None:
         """Remove an operation that certainly had no effect."""
@@ -280,7 +281,8 @@ def _end(operation: Operation) -> float:
 
 def _step(state: Hashable, operation: Operation) -> Hashable:
     """Return what the register holds afterwards, or `_IMPOSSIBLE`."""
-    action, answered = operation.action, operation.returned is not None
+    action = operation.action
+    answered = operation.returned is not None
     if action == "put":
         return operation.argument
     if action == "get":

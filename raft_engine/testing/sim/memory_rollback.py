@@ -49,7 +49,9 @@ def put_leader_back(
     disk = node.disk.copy()
     disk.settle()
     image = SavedDisk(disk, node.durable.copy(), (), node.me)
-    leading, start_number, membership = copy.deepcopy(node.leading), node.start_number, node.state.effective.log_id
+    leading = copy.deepcopy(node.leading)
+    start_number = node.start_number
+    membership = node.state.effective.log_id
     clock = node.clock()
     lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
 
@@ -90,7 +92,8 @@ def _is_quiet(node: SimNode, leading: LeaderState) -> bool:
 def _lead_on(node: SimNode, leading: LeaderState) -> None:
     """Let the started process lead with the restored state. Its connections are gone."""
     state = node.state
-    state.leader, state.known_leader = leading, node.node_id
+    state.leader = leading
+    state.known_leader = node.node_id
     state.vote = state.flushed_vote = leading.vote
     for progress in leading.progress.values():
         progress.connected = False

@@ -62,7 +62,10 @@ class Nemesis:
     def __init__(
         self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns, copies: Copies
     ) -> None:
-        self._clients, self._operators, self._returns, self._copies = clients, operators, returns, copies
+        self._clients = clients
+        self._operators = operators
+        self._returns = returns
+        self._copies = copies
         self._simulation = simulation
         self._some = simulation.any_node
         self._ambushes = simulation.chaos.stream("ambush")
@@ -111,7 +114,9 @@ class Nemesis:
 
     def _some_or_leader(self, dice: random.Random, share: float) -> SimNode:
         """Choose a node, the leader more often than others."""
-        node, leader, roll = self._some(dice), self._simulation.leader(), dice.random()
+        node = self._some(dice)
+        leader = self._simulation.leader()
+        roll = dice.random()
         return leader if leader is not None and roll < share else node
 
     # -- processes and machines --------------------------------------------------------------------
@@ -134,7 +139,8 @@ class Nemesis:
 
     def _crash_at_disk_call(self, serial: int, dice: random.Random) -> None:
         node = self._some_or_leader(dice, 0.3)
-        calls, power = dice.randint(1, 25), dice.random() < 0.6
+        calls = dice.randint(1, 25)
+        power = dice.random() < 0.6
         if not node.may_crash:
             # The node is down, so it dies during its next start.
             calls = dice.randint(1, 60)
@@ -148,7 +154,9 @@ class Nemesis:
         simulation = self._simulation
         if simulation.chaos.is_over or simulation.faults.ambush == 0 or self._ambushes.random() >= simulation.faults.ambush:
             return
-        delay, back, power = self._ambushes.random() * 10, self._ambushes.random() * 50, self._ambushes.random()
+        delay = self._ambushes.random() * 10
+        back = self._ambushes.random() * 50
+        power = self._ambushes.random()
         start_number = node.start_number
         serial = simulation.chaos.due(slot_of("vote_ambush"))
         if serial is None:
@@ -162,17 +170,20 @@ class Nemesis:
         simulation.at(delay, strike)
 
     def _pause(self, serial: int, dice: random.Random) -> None:
-        node, lasts = self._some_or_leader(dice, 0.3), dice.random() * 800
+        node = self._some_or_leader(dice, 0.3)
+        lasts = dice.random() * 800
         node.paused_until = self._simulation.now + lasts
         self._simulation.note_fault(serial, "pause", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
     def _skew(self, serial: int, dice: random.Random) -> None:
-        node, rate = self._some(dice), 1 + (2 * dice.random() - 1) * SKEW_MAX
+        node = self._some(dice)
+        rate = 1 + (2 * dice.random() - 1) * SKEW_MAX
         node.set_clock(rate)
         self._simulation.note_fault(serial, "clock_skew", node.me, f" runs at {rate:.4f}", lasts_ms=1000.0)
 
     def _jump(self, serial: int, dice: random.Random) -> None:
-        node, jump = self._some(dice), dice.random() ** 2 * JUMP_MS_MAX
+        node = self._some(dice)
+        jump = dice.random() ** 2 * JUMP_MS_MAX
         node.set_clock(node.rate, jump)
         self._simulation.void_leases()
         wall = (2 * dice.random() - 1) * WALL_JUMP_MS_MAX
@@ -184,8 +195,10 @@ class Nemesis:
     def _starve(self, serial: int, dice: random.Random) -> None:
         """The rest of a process takes every descriptor that is free, for a while."""
         simulation = self._simulation
-        node, lasts = self._some_or_leader(dice, 0.4), dice.random() * STARVATION_MS_MAX
-        descriptors, until = node.descriptors, simulation.now + lasts
+        node = self._some_or_leader(dice, 0.4)
+        lasts = dice.random() * STARVATION_MS_MAX
+        descriptors = node.descriptors
+        until = simulation.now + lasts
         if node.engine is None or descriptors is None:
             return
         self._simulation.note_fault(serial, "no_descriptors", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
@@ -203,7 +216,8 @@ class Nemesis:
     # -- disks -------------------------------------------------------------------------------------
 
     def _slow_disk(self, serial: int, dice: random.Random) -> None:
-        node, lasts = self._some(dice), 300 + dice.random() * 2000
+        node = self._some(dice)
+        lasts = 300 + dice.random() * 2000
         node.slow_until = self._simulation.now + lasts
         self._simulation.note_fault(serial, "slow_disk", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
@@ -220,7 +234,8 @@ class Nemesis:
         spots = [spot for spot in _rottable(node.disk.durable) if node.disk.find(DATA / spot[0]) is not None]
         if not spots:
             return
-        name, at = dice.choice(spots), dice.random()
+        name = dice.choice(spots)
+        at = dice.random()
         content = node.disk.content(DATA / name[0])
         offset = name[1] + int(at * (name[2] - name[1]))
         assert offset < len(content)
@@ -253,7 +268,9 @@ class Nemesis:
         node = self._some(dice)
         if node.under_repair or node.broken or node.engine is None:
             return
-        image, promised, me = node.disk.durable.copy(), node.durable.copy(), node.me
+        image = node.disk.durable.copy()
+        promised = node.durable.copy()
+        me = node.me
         known = node.state.effective.log_id
         # An image holds more than was reported if a sync was in progress, and less if a truncation
         # was in progress.
@@ -315,7 +332,8 @@ class Nemesis:
     def _cut(self, serial: int, dice: random.Random, kind: str, pairs: Iterable[tuple[NodeId, NodeId]]) -> None:
         simulation = self._simulation
         closed = sorted(pairs)
-        lasts, noticed = dice.random() * 1500, dice.random() < 0.5
+        lasts = dice.random() * 1500
+        noticed = dice.random() < 0.5
         if not closed:
             return
         self._simulation.note_fault(serial, kind, closed, lasts_ms=lasts)
@@ -339,7 +357,8 @@ class Nemesis:
         """End all or some connections of a node. Both sides notice it, or only one."""
         simulation = self._simulation
         node = self._some_or_leader(dice, 0.7)
-        everywhere, both_sides = dice.random() < 0.7, dice.random() < 0.7
+        everywhere = dice.random() < 0.7
+        both_sides = dice.random() < 0.7
         others = [other for other in simulation.nodes.values() if other is not node and (everywhere or dice.random() < 0.5)]
         self._simulation.note_fault(serial, "reset", node.me, " and ", [other.node_id for other in others])
         for other in others:
@@ -349,14 +368,17 @@ class Nemesis:
         simulation.at(dice.random() ** 2 * 200, simulation.reconnect_all)
 
     def _slow_links(self, serial: int, dice: random.Random) -> None:
-        one, lasts = self._some(dice).me.node_id, 200 + dice.random() * 1500
+        one = self._some(dice).me.node_id
+        lasts = 200 + dice.random() * 1500
         self._simulation.network.slow(both_ways(one, self._simulation.nodes), self._simulation.now + lasts)
         self._simulation.note_fault(serial, "delay", f"node {one} for {lasts:.0f} ms", lasts_ms=lasts)
 
     # -- requests ----------------------------------------------------------------------------------
 
     def _election(self, serial: int, dice: random.Random) -> None:
-        node, pre_vote, to = self._some(dice), dice.random() < 0.5, self._some(dice).me.node_id
+        node = self._some(dice)
+        pre_vote = dice.random() < 0.5
+        to = self._some(dice).me.node_id
         roll = dice.random()
         if node.engine is None:
             return
@@ -369,7 +391,9 @@ class Nemesis:
             self._operators.ask(node, lambda ticket: AllowNextRevertRequested(ticket, to, dice.random() < 0.5, 1000.0))
 
     def _transfer(self, serial: int, dice: random.Random) -> None:
-        node, to, is_cut = self._simulation.leader() or self._some(dice), self._some(dice).me.node_id, dice.random() < 0.3
+        node = self._simulation.leader() or self._some(dice)
+        to = self._some(dice).me.node_id
+        is_cut = dice.random() < 0.3
         if node.engine is None or to == node.me.node_id:
             return
         self._simulation.note_fault(serial, "transfer", node.me, f" to {to}")
@@ -378,7 +402,9 @@ class Nemesis:
             self._simulation.at(700.0, self._simulation.network.close(both_ways(to, [node.me.node_id])))
 
     def _snapshot_and_purge(self, serial: int, dice: random.Random) -> None:
-        node, is_purge, strict = self._some(dice), dice.random() < 0.5, dice.random() < 0.2
+        node = self._some(dice)
+        is_purge = dice.random() < 0.5
+        strict = dice.random() < 0.2
         if node.engine is None:
             return
         upto = LogIndex(node.machine.last_applied.index)
@@ -395,7 +421,9 @@ class Nemesis:
         been wiped.
         """
         simulation = self._simulation
-        leader, node, worst = simulation.leader(), self._some(dice), dice.random() < 0.5
+        leader = simulation.leader()
+        node = self._some(dice)
+        worst = dice.random() < 0.5
         if leader is None or node.engine is None or node is leader or not self._operators.all_healthy(leader):
             return
         self._simulation.note_fault(serial, "rejoin_planned", node.me)
@@ -441,7 +469,9 @@ class Nemesis:
         if leader is None or len(simulation.nodes) == 1:
             return
         others = sorted(simulation.nodes.keys() - {leader.me.node_id})
-        first, rival, handed_over = dice.choice(others), simulation.nodes[dice.choice(others)], dice.random() < 0.3
+        first = dice.choice(others)
+        rival = simulation.nodes[dice.choice(others)]
+        handed_over = dice.random() < 0.3
         repairs = [simulation.network.close(both_ways(leader.me.node_id, [first]))]
         self._simulation.note_fault(serial, "coup", rival.me, " against ", leader.me, f", node {first} is cut off first")
 

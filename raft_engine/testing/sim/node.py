@@ -254,7 +254,8 @@ class SimNode:
 
     def forget_copy(self) -> None:
         """Record that the copy on which the node runs is confirmed."""
-        self.takes_no_part, self.previous_disk = False, None
+        self.takes_no_part = False
+        self.previous_disk = None
 
     def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None:
         return self.simulation.answers_at_address(node_id, self)
@@ -314,7 +315,8 @@ class SimNode:
 
     def die_at_call(self, calls: int, *, power: bool) -> None:
         """End the process at the `calls`-th disk call from now."""
-        self._die_at_call, self._die_of_power = calls, power
+        self._die_at_call = calls
+        self._die_of_power = power
 
     @property
     def can_connect(self) -> bool:
@@ -536,7 +538,8 @@ class SimNode:
         self.handshakes = self.confirming = None
         self._die_at_call = None
         self.disk.kill()
-        tickets, self.tickets = self.tickets, Tickets()
+        tickets = self.tickets
+        self.tickets = Tickets()
         tickets.answer_all("the process is gone")
 
     def fail(self, reason: str) -> None:
@@ -554,7 +557,8 @@ class SimNode:
         if self.simulation.now < self.paused_until:
             self.later(self.paused_until - self.simulation.now, lambda: self.feed(event))
             return
-        engine, hands = self.engine, self._hands
+        engine = self.engine
+        hands = self._hands
         assert hands is not None
         hands.notice(event)
         try:
@@ -642,7 +646,8 @@ class _LogWorker(LogWorker):
             self._node.later(self._node.dice.random() * 0.2, self._begin)
 
     def _begin(self) -> None:
-        batch, self._waiting = self._waiting, []
+        batch = self._waiting
+        self._waiting = []
         perform(self._log, batch)
         self._node.later(self._node.disk_delay() + self._node.sync_ms, lambda: self._finish(batch[-1].io_id))
 
@@ -740,7 +745,8 @@ class CheckedMachine:
         """Return the whole state. For the bundled store, this is every key with its value and
         revision.
         """
-        workload, inner = self._node.simulation.workload, self.inner
+        workload = self._node.simulation.workload
+        inner = self.inner
         if workload is not None:
             return workload.content(inner)
         assert isinstance(inner, MemoryStore)
@@ -774,8 +780,10 @@ class CheckedFileStore(CheckedMachine, SendsFile):
 
 def _sectors(write: Write) -> Iterator[Write]:
     """Yield the parts of a write that a disk writes completely or not at all."""
-    offset, data = write.offset, write.data
+    offset = write.offset
+    data = write.data
     while data:
         size = SECTOR_BYTES - offset % SECTOR_BYTES
         yield Write(write.node, offset, data[:size])
-        offset, data = offset + size, data[size:]
+        offset = offset + size
+        data = data[size:]

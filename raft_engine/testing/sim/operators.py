@@ -147,12 +147,14 @@ class Operators:
         node.disk = SimDisk()
         node.open_process()
         node.forget_promises(HardState())
-        node.needs_reboot, node.under_repair = False, False
+        node.needs_reboot = False
+        node.under_repair = False
         node.forget_copy()
         node.create_directory()
         node.end()
         simulation.record(node, Wiped("blank"), [])
-        started_ms, permitted_ms = dice.random() * 1000, dice.random() * 3000
+        started_ms = dice.random() * 1000
+        permitted_ms = dice.random() * 3000
         if is_member:
             self._returns.begin(node, BLANK if permitted_ms < started_ms else BY_HAND)
         simulation.at(started_ms, lambda: simulation.restart(node))

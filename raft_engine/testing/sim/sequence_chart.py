@@ -114,7 +114,8 @@ class Recorder:
             self._known.pop(node.node_id, None)
             return
         state = node.engine.state
-        role, candidate = state.server_state(), state.candidate
+        role = state.server_state()
+        candidate = state.candidate
         self._roles[node.node_id] = _ROLES.get(role, "|")
         pre_vote = candidate.term if candidate is not None and candidate.pre_vote else 0
         now = (role, state.term, state.committed, pre_vote)
@@ -205,7 +206,8 @@ def _lanes(row: Row, ids: Sequence[NodeId], lane: int) -> str:
         cells[target + 1] = "*"
         return "".join(cells)
     source = ids.index(row.source) * lane
-    low, high = min(source, target), max(source, target)
+    low = min(source, target)
+    high = max(source, target)
     cells[low + 1 : high] = "-" * (high - low - 1)
     if row.lost:
         cells[(low + high) // 2] = "x"

@@ -24,15 +24,18 @@ class Stalls:
     """Lets a disk hang, lets one or all disks take seconds for each call, or lets a node's links drop large packets."""
 
     def __init__(self, simulation: SimCluster, clients: Users) -> None:
-        self._simulation, self._clients = simulation, clients
+        self._simulation = simulation
+        self._clients = clients
         self._allowed_ms = simulation.config.stall_timeout_ms + RESUME_MS
         self._until = 0.0
 
     def begin(self, serial: int, dice: random.Random) -> None:
-        simulation, leader = self._simulation, self._simulation.leader()
+        simulation = self._simulation
+        leader = self._simulation.leader()
         if leader is None or simulation.now < self._until or simulation.network.cut:
             return
-        kind, lasts = dice.choice(STALL_KINDS), min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms
+        kind = dice.choice(STALL_KINDS)
+        lasts = min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms
         nodes = list(simulation.nodes.values())
         sick = nodes if kind == "all_disks_crawl" else [leader if dice.random() < 0.7 else dice.choice(nodes)]
         self._until = simulation.now + lasts
@@ -55,7 +58,8 @@ class Stalls:
         }
         has_majority = any(has_quorum(engine.state.membership.configs, set(healthy)) for engine in healthy.values())
         if len(self._clients.acknowledged) > acknowledged or not has_majority or simulation.chaos.is_over:
-            acknowledged, since = len(self._clients.acknowledged), simulation.now
+            acknowledged = len(self._clients.acknowledged)
+            since = simulation.now
         if simulation.now - since > self._allowed_ms:
             simulation.violated(f"progress: no write succeeded for {self._allowed_ms:.0f} ms, despite a healthy majority")
         if simulation.now + CHECK_EVERY_MS < self._until:

@@ -128,7 +128,8 @@ class TraceRecorder:
     # -- starts ------------------------------------------------------------------------------------
 
     def _booted(self, node: SimNode, restored: Restored, commands: list[Command]) -> None:
-        state, server = node.state, self.name(node.me)
+        state = node.state
+        server = self.name(node.me)
         outstanding = deque(command.io_id for command in commands if isinstance(command, LogCommand))
         after = replace(after_of(state), pending=len(outstanding))
         if node.me in self._watched:
@@ -172,9 +173,11 @@ class TraceRecorder:
             return [Line("Install", server, (watched.installing_term, event.meta.last_log_id.index))]
         if not isinstance(event, MessageReceived):
             return []
-        message, before = event.message, watched.after
+        message = event.message
+        before = watched.after
         if isinstance(message, VoteRequest) and _is_granted(state, event.sender, message, commands):
-            step, last = "PreGrant" if message.pre_vote else "Grant", message.last_log_id
+            step = "PreGrant" if message.pre_vote else "Grant"
+            last = message.last_log_id
             return [Line(step, server, (message.term, last.term, last.index), self.name(event.sender))]
         if not isinstance(message, AppendRequest | SnapshotChunk) or not _follows(state, before, event.sender, message):
             return []
@@ -188,7 +191,8 @@ class TraceRecorder:
 
     def _besides(self, me: PeerId, state: RaftState, before: After, event: Event, commands: list[Command]) -> Sequence[Line]:
         """Return the steps that the node took in addition, for example as a leader."""
-        server, after = self.name(me), after_of(state)
+        server = self.name(me)
+        after = after_of(state)
         message = event.message if isinstance(event, MessageReceived) else None
         lines = _of_elections(server, before, after, message)
         appends = [command.entries for command in commands if isinstance(command, AppendEntries)]

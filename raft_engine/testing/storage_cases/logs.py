@@ -480,7 +480,9 @@ def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) 
     order is always the same.
     """
     chance = random.Random(20)  # noqa: S311 (the same operations every time)
-    model, purged, term = list[Entry](), BEFORE_LOG, 1
+    model = list[Entry]()
+    purged = BEFORE_LOG
+    term = 1
     for step in range(300):
         last = model[-1].log_id if model else purged
         choice = chance.random()
@@ -515,7 +517,9 @@ def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) 
 def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) -> None:
     """Entries are appended and purged meanwhile. A read of purged entries may be refused."""
     write(log, blanks(1, 10))
-    stop, wrong, found = threading.Event(), list[object](), threading.Semaphore(0)
+    stop = threading.Event()
+    wrong = list[object]()
+    found = threading.Semaphore(0)
 
     def keep_reading() -> None:
         chance = random.Random(1)  # noqa: S311 (as above)

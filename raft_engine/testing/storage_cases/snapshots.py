@@ -240,7 +240,8 @@ def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(snapshots: 
 
 def check_a_snapshot_goes_from_one_store_to_another(open_source: OpenSnapshots, open_target: OpenSnapshots) -> None:
     """This case needs two stores, so it is not in `SNAPSHOT_CASES`."""
-    source, target = open_source(), open_target()
+    source = open_source()
+    target = open_target()
     target.build(log_id(1, 5), stored(1, 1, 1), [b"older"])
     meta = source.build(log_id(3, 50), stored(2, 9, 1, 2, 3), _CHUNKS)
     for offset, data in _shipped(source, meta, 1000):

@@ -38,14 +38,16 @@ def check_every_entry_has_a_result(maker: MachineMaker) -> None:
 
 
 def check_results_come_in_the_order_of_the_entries(maker: MachineMaker) -> None:
-    one_by_one, at_once = maker.make(), maker.make()
+    one_by_one = maker.make()
+    at_once = maker.make()
     entries = [entry(1, index, maker.data(index)) for index in range(1, 11)]
     single = [result for item in entries for result in one_by_one.apply([item])]
     assert list(at_once.apply(entries)) == single
 
 
 def check_blank_and_membership_entries_change_nothing(maker: MachineMaker) -> None:
-    machine, without = maker.make(), maker.make()
+    machine = maker.make()
+    without = maker.make()
     results = machine.apply([*blanks(1, 1), membership_entry(1, 2, 1, 2), entry(1, 3, maker.data(3))])
     assert len(results) == 3, "each entry has a result, also one without data; what it is does not matter"
     assert list(results[2:]) == list(without.apply([entry(1, 3, maker.data(3))]))
@@ -64,7 +66,8 @@ def check_entries_change_the_state(maker: MachineMaker) -> None:
 
 
 def check_a_snapshot_restores_the_state(maker: MachineMaker) -> None:
-    source, target = _applied(maker, 30), _applied(maker, 7)
+    source = _applied(maker, 30)
+    target = _applied(maker, 7)
     target.restore(iter(list(source.snapshot())), log_id(1, 30))
     assert list(target.snapshot()) == list(source.snapshot())
     more = [entry(2, index, maker.data(index)) for index in range(31, 41)]
@@ -79,14 +82,16 @@ def check_a_snapshot_of_an_empty_state_restores_it(maker: MachineMaker) -> None:
 
 
 def check_later_entries_do_not_show_in_a_snapshot(maker: MachineMaker) -> None:
-    machine, expected = _applied(maker, 10), list(_applied(maker, 10).snapshot())
+    machine = _applied(maker, 10)
+    expected = list(_applied(maker, 10).snapshot())
     chunks = machine.snapshot()
     machine.apply([entry(1, index, maker.data(index)) for index in range(11, 31)])
     assert list(chunks) == expected
 
 
 def check_a_snapshot_half_read_does_not_show_later_entries(maker: MachineMaker) -> None:
-    machine, expected = _applied(maker, 200), list(_applied(maker, 200).snapshot())
+    machine = _applied(maker, 200)
+    expected = list(_applied(maker, 200).snapshot())
     chunks = machine.snapshot()
     begin = list(islice(chunks, 1))
     machine.apply([entry(1, index, maker.data(index)) for index in range(201, 221)])
@@ -95,7 +100,8 @@ def check_a_snapshot_half_read_does_not_show_later_entries(maker: MachineMaker) 
 
 def check_a_snapshot_shows_one_moment_while_entries_are_applied(maker: MachineMaker) -> None:
     """A thread reads the snapshot while hundreds of entries are applied."""
-    machine, expected = _applied(maker, 300), list(_applied(maker, 300).snapshot())
+    machine = _applied(maker, 300)
+    expected = list(_applied(maker, 300).snapshot())
     chunks = machine.snapshot()
     found: list[bytes] = []
     reader = threading.Thread(target=lambda: found.extend(chunks))

@@ -38,14 +38,16 @@ class SnapshotTarget(Target):
     """A file or directory for snapshots of etcd."""
 
     def path_of(self, about: BackupDescription) -> Path:
-        time, stale = dt.datetime.fromisoformat(about.taken_at).strftime(_TIME), "" if about.current else "-stale"
+        time = dt.datetime.fromisoformat(about.taken_at).strftime(_TIME)
+        stale = "" if about.current else "-stale"
         name = f"{file_stem(about.cluster)}-{about.cluster_id}-{time}-{about.last_log_id.index}{stale}.db"
         return self.path / name if self.is_directory else self.path
 
     def _stored(self, cluster: str) -> Iterator[Stored]:
         for path in sorted(self.path.iterdir()):
             if (found := re.fullmatch(re.escape(file_stem(cluster)) + _NAME, path.name)) and path.is_file():
-                revision, is_current = int(found["revision"]), not found["stale"]
+                revision = int(found["revision"])
+                is_current = not found["stale"]
                 yield Stored(path, _description(cluster, found["id"], 0, found["time"], revision, current=is_current))
 
     def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
@@ -97,7 +99,8 @@ class SnapshotSaver(Saver):
 
     def _snapshot(self) -> tuple[BackupDescription, Iterator[bytes]]:
         client = self._session.etcd
-        observed, taken_at = client.observe(), now().strftime("%Y-%m-%dT%H:%M:%SZ")
+        observed = client.observe()
+        taken_at = now().strftime("%Y-%m-%dT%H:%M:%SZ")
         source = source_of(self._session, observed, self._node)
         confirmed = client.confirmed_revision(source.node_id) if observed.leader is not None else None
         revision = confirmed or (source.etcd.revision if source.etcd is not None else 0)

@@ -55,7 +55,8 @@ def add(client: EtcdClient, observed: Observation, member: str) -> Action:
 
 
 def _rules_to_add(observed: Observation, name: str, url: str) -> Iterator[Finding]:
-    learners, down = observed.membership.learners, observed.down
+    learners = observed.membership.learners
+    down = observed.down
     yield has_leader(observed)
 
     places = dict.fromkeys(address.raft for address in observed.membership.nodes.values())

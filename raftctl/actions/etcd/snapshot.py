@@ -144,7 +144,10 @@ def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str
     Raises:
         CtlError: `damaged` if the snapshot is truncated or the hash does not match.
     """
-    whole, digest, tail, size = hashlib.sha256(), hashlib.sha256(), b"", 0
+    whole = hashlib.sha256()
+    digest = hashlib.sha256()
+    tail = b""
+    size = 0
     for piece in pieces:
         write(piece)
         whole.update(piece)

@@ -45,7 +45,8 @@ def _leaves(database: bytes | mmap.mmap, first: int, page_bytes: int) -> Iterato
         ValueError: The tree has too many elements.
         struct.error: A page lies outside the database.
     """
-    pages, seen = [first], 0
+    pages = [first]
+    seen = 0
     for page in pages:
         flags, count = struct.unpack_from("<HH", database, page + 8)
         if (seen := seen + count) > _ELEMENTS_MAX:

@@ -67,7 +67,8 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
     if source := min(observed.of_members, key=lambda one: (observed.lag(one.node_id) or 0, one.leads), default=None):
         read_for_s = min(session.deadline.left_s / 2, math.inf if is_thorough or is_nearly_full(source) else _READ_FOR_S)
         try:
-            usage, why = client.usage(source.node_id, read_for_s), ""
+            usage = client.usage(source.node_id, read_for_s)
+            why = ""
         except CtlError as error:
             why = error.message
     certificates = [*_own_certificates(session), *judged.certificates]

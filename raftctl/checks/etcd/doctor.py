@@ -97,7 +97,8 @@ def _to_agree(facts: DoctorInput) -> Advice:
         return Advice(start, "to see which members differ", _COMPARE, IF_ALL_CORRUPT)
     if differing := sorted({*hashes} - {*confirmed}):
         # A rebuild needs equal data on all other members.
-        rebuild, removals = Command("rejoin-node", differing[0]), [Command("member remove", node) for node in differing[1:]]
+        rebuild = Command("rejoin-node", differing[0])
+        removals = [Command("member remove", node) for node in differing[1:]]
         return Advice(*removals, rebuild if removals else rebuild.automatic())
     if facts.now.down:
         return Advice(f"the hashes of {node_list(confirmed)} are equal, so first start or remove the silent members")

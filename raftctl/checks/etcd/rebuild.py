@@ -42,7 +42,8 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
 
 def removal_rules(observed: Observation, target: int) -> list[Finding]:
     """Return the rules that must still hold when a member is removed."""
-    up, needed = observed.up_without(target), observed.quorum.needed
+    up = observed.up_without(target)
+    needed = observed.quorum.needed
     hint = Advice("start the other members first", Advice(TO_RESTORE_ETCD).under("if they are lost"))
     wanted = f"at least {needed}, because etcd needs a quorum to remove a member"
     quorum = finding("quorum-without-target", len(up) >= needed, f"{counted(len(up), 'other voter')} up", wanted, hint=hint)

@@ -22,7 +22,8 @@ def best_copy(observed: Observation) -> NodeStatus | None:
 
 def quorum_lost(observed: Observation) -> Finding:
     """Return the rule that the quorum is lost, which a restore from a survivor requires."""
-    quorum, wanted = observed.quorum, "too few voters answer to elect a leader"
+    quorum = observed.quorum
+    wanted = "too few voters answer to elect a leader"
     measured = f"{quorum.reachable} of {quorum.voters} voters answer"
     if quorum.reached:
         hint = Advice("to see which members need a rebuild", Command("doctor"))
@@ -48,7 +49,8 @@ def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool)
 def no_new_writes(revision: int, planned: int, run_id: str) -> Finding:
     """Return the rule that no command has seen a cluster without a quorum advance beyond the revision `planned`."""
     hint = Advice("to keep the newer data", Command("runs abort", run_id))
-    measured, wanted = f"a member has reported revision {revision}", f"no revision after {planned}, the latest in the plan"
+    measured = f"a member has reported revision {revision}"
+    wanted = f"no revision after {planned}, the latest in the plan"
     return finding("snapshot-latest", revision <= planned, measured, wanted, hint=hint)
 
 
@@ -79,7 +81,8 @@ def left_out_stopped(listening: Mapping[int, str]) -> Finding:
     """
     running = [f"node {node} runs at {url}" for node, url in listening.items()]
     measured = listed(running) if running else "no excluded member is running"
-    wanted, hint = "every member that is left out or moved is stopped", "stop that member, or include it with --member"
+    wanted = "every member that is left out or moved is stopped"
+    hint = "stop that member, or include it with --member"
     return finding("left-out-stopped", not listening, measured, wanted, hint=hint)
 
 
@@ -121,6 +124,7 @@ def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hin
     verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL
     fit = Finding("etcdutl-fits", verdict, measured, wanted, hint=Advice(hint), overridable=True)
     ability = "can raise the revision" if bumps else f"cannot raise the revision, so {goes_back}"
-    measured, wanted = f"etcdutl {version} {ability}", "etcdutl has --bump-revision"
+    measured = f"etcdutl {version} {ability}"
+    wanted = "etcdutl has --bump-revision"
     instead = Advice(hint, "or restart every client afterwards, and add --override revision-bumped")
     return [fit, finding("revision-bumped", bumps, measured, wanted, hint=instead, overridable=True)]

@@ -20,6 +20,7 @@ def went_back(observed: Observation) -> str:
 
 def revision_kept(observed: Observation) -> Finding:
     """Return the rule for a step that trusts the data of the members that answer."""
-    holds, wanted = not observed.went_back_from, "the revision is not below the highest one seen"
+    holds = not observed.went_back_from
+    wanted = "the revision is not below the highest one seen"
     measured = "the revision has not gone back" if holds else went_back(observed)
     return finding("revision-kept", holds, measured, wanted, hint=see("doctor"), overridable=True)

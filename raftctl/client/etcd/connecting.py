@@ -44,9 +44,11 @@ def connect(
     warn_of_missing_password(settings)
     login = Login(settings.user, settings.password, settings.request_timeout_s) if settings.user is not None else None
     channels = Channels(tls=tls, login=login, deadline=deadline, changes=changes, verbose=settings.flags.verbose)
-    entry, name = settings.context, settings.context_name
+    entry = settings.context
+    name = settings.context_name
     if entry is None or name is None:
-        entry, numbering = ContextEntry(endpoints=()), Numbering({}, lambda _new: None)
+        entry = ContextEntry(endpoints=())
+        numbering = Numbering({}, lambda _new: None)
     else:
         known = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
         numbering = Numbering(known, functools.partial(_keep, name))

@@ -203,7 +203,8 @@ class EtcdClient:
                 detail = "etcd has raised it" if code in alarms else "it was cleared"
                 fields = {"code": code, "detail": detail, "raised": code in alarms}
                 yield RawEvent("", "alarm", msgspec.json.encode(fields))
-            before, raised = now, alarms
+            before = now
+            raised = alarms
             time.sleep(_POLL_S)
 
     # -- members -----------------------------------------------------------------------------------
@@ -214,7 +215,8 @@ class EtcdClient:
         A peer URL can be added only once, so after a lost reply the member list shows whether the learner was
         added.
         """
-        leader, again = self._leader(), poll(_SETTLED_S, every_s=1.0)
+        leader = self._leader()
+        again = poll(_SETTLED_S, every_s=1.0)
         members = self.members()
         while (added := next((one for one in members if peer_url in one.peer_urls), None)) is None:
             try:
@@ -392,7 +394,8 @@ class EtcdClient:
             message = f"refused to defragment node {node}: {listed(stalls)}"
             raise CtlError("refused", message, hint=see("doctor"), rule_ids=["all-caught-up"])
         self._away_from(node)
-        before, url = self._status(node).size_bytes, self._poller.urls[node]
+        before = self._status(node).size_bytes
+        url = self._poller.urls[node]
         try:
             self._channels.change(url, "Maintenance/Defragment", within_s=_REWRITE_S)
         except CtlError as error:
@@ -516,7 +519,8 @@ def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bo
 
     If the members rested at one log entry, a hash of another revision is kept too, as it shows different data.
     """
-    found, hashes = dict(replies), {node: one for node, one in replies.items() if isinstance(one, DigestReply)}
+    found = dict(replies)
+    hashes = {node: one for node, one in replies.items() if isinstance(one, DigestReply)}
     places = {node: (one.index, one.digest.partition("-")[2]) for node, one in hashes.items()}
     for node, (revision, compacted) in places.items():
         common = statistics.mode(places.values())

@@ -78,7 +78,8 @@ class Identity:
         """
         if not self.id:
             return 0
-        before, revision = self.known, max(revisions.values(), default=0)
+        before = self.known
+        revision = max(revisions.values(), default=0)
         reached = sorted(revisions.get(voter, 0) for voter in peers)[-majority(len(peers))] if peers else 0
         has_members = 2 * sum(urls in peers.values() for urls in before.peers.values()) > len(before.peers)
         has_recovered = has_members and revision >= before.revision
@@ -87,7 +88,9 @@ class Identity:
         else:
             highest = max(reached, before.revision)
             known = KnownCluster(self.id, self._context or self.id, dict(nodes), "", dict(peers), highest)
-        self.urls, self.is_in_use, self._known = tuple({**nodes, **known.nodes}), True, known
+        self.urls = tuple({**nodes, **known.nodes})
+        self.is_in_use = True
+        self._known = known
         is_due = time.monotonic() >= self._remember_at or known != msgspec.structs.replace(before, revision=known.revision)
         if self._context is not None and is_due:
             remember(self._context, known)
@@ -101,7 +104,9 @@ class Identity:
 
     def follow(self, cluster_id: str, urls: Iterable[str]) -> None:
         """Switch to the cluster that has replaced the known cluster."""
-        self.id, self.urls, self.is_in_use = cluster_id, tuple(urls), True
+        self.id = cluster_id
+        self.urls = tuple(urls)
+        self.is_in_use = True
 
     @property
     def hint(self) -> Hint:

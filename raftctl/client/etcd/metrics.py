@@ -19,7 +19,8 @@ _SAMPLES_MIN: Final = 100
 
 def metrics_of(text: str, now: float) -> Metrics:
     """Return the values in a page of metrics. `now` is in seconds since 1970."""
-    started, leaders = _value(text, "process_start_time_seconds"), _value(text, "etcd_server_leader_changes_seen_total")
+    started = _value(text, "process_start_time_seconds")
+    leaders = _value(text, "etcd_server_leader_changes_seen_total")
     peers = re.findall(r'^etcd_network_active_peers\{.*Remote="(\w+)"\} (\d+)$', text, re.MULTILINE)
     return Metrics(
         quota_bytes=int(_value(text, "etcd_server_quota_backend_bytes") or 0),
@@ -53,10 +54,13 @@ def _p99(text: str, name: str) -> float | None:
     buckets = sorted((float(bound), float(count)) for bound, count in found)
     if not buckets or buckets[-1][1] < _SAMPLES_MIN:
         return None
-    rank, low, below = 0.99 * buckets[-1][1], 0.0, 0.0
+    rank = 0.99 * buckets[-1][1]
+    low = 0.0
+    below = 0.0
     for bound, count in buckets:
         if count >= rank and math.isfinite(bound):
             return low + (bound - low) * (rank - below) / (count - below)
         if math.isfinite(bound):
-            low, below = bound, count
+            low = bound
+            below = count
     return low

@@ -295,7 +295,8 @@ def _foreign(reply: Reply, meant: str, hint: Hint) -> NodeReport:
 
 def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
     """Return the row of an initial member that started empty, and so formed a cluster of its own with the old ids."""
-    node, is_empty = view.numbers[member.id], reply.status.header.revision <= 1
+    node = view.numbers[member.id]
+    is_empty = reply.status.header.revision <= 1
     rebuild = Command("rejoin-node", node)
     advice = Advice("rebuild it at once", rebuild.automatic() if is_empty else rebuild)
     lost = "" if is_empty else "anything that clients wrote to this member is not in the cluster"
@@ -305,9 +306,11 @@ def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
 
 def _unlisted(reply: Reply) -> NodeReport:
     """Return the row of a member that is in no member list: a learner that is the only endpoint, or a removed member."""
-    message, hint = "answers, but is no longer a member", Advice(Command("context refresh"))
+    message = "answers, but is no longer a member"
+    hint = Advice(Command("context refresh"))
     if reply.status.is_learner:
-        message, hint = "is a learner, which cannot list the members", Advice("name a voter: --endpoint URL")
+        message = "is a learner, which cannot list the members"
+        hint = Advice("name a voter: --endpoint URL")
     return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", hint))
 
 

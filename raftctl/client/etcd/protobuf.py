@@ -63,7 +63,8 @@ def decode(data: bytes) -> Fields:
             size = {_FIXED32: 4, _FIXED64: 8}.get(kind)
             if size is None:
                 size, at = _read_varint(data, at)
-            value, at = data[at : at + size], at + size
+            value = data[at : at + size]
+            at = at + size
             if at > len(data):
                 raise ValueError("a protobuf message is cut short")
         else:

@@ -50,7 +50,9 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     keys: Counter[bytes] = Counter()
     sizes: Counter[bytes] = Counter()
     estimated: set[bytes] = set()
-    estimates_from, first, limit = time.monotonic() + read_for_s, _EVERY_KEY, _PAGE_KEYS_MIN
+    estimates_from = time.monotonic() + read_for_s
+    first = _EVERY_KEY
+    limit = _PAGE_KEYS_MIN
 
     def count(end: bytes) -> int:
         return number(decode(ask(encode({1: first, 2: end, 7: 1, 9: 1}))), 4)
@@ -58,10 +60,12 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     rest: list[PrefixUsage] = []
     while True:
         page = ask(encode({1: first, 2: _EVERY_KEY, 3: limit, 7: 1}))
-        reply, prefix = decode(page), b""
+        reply = decode(page)
+        prefix = b""
         for item in map(decode, blobs(reply, 2)):
             key = b"".join(blobs(item, 1))
-            prefix, first = _prefix_of(key), key + b"\0"
+            prefix = _prefix_of(key)
+            first = key + b"\0"
             keys[prefix] += 1
             sizes[prefix] += len(key) + sum(map(len, blobs(item, 5)))
         if not number(reply, 3) or not prefix:
@@ -76,7 +80,8 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
             estimated.add(prefix)
             if end == _EVERY_KEY:
                 break
-            first, limit = end, _PAGE_KEYS_MIN
+            first = end
+            limit = _PAGE_KEYS_MIN
     return [
         PrefixUsage(prefix.decode("utf-8", "backslashreplace"), keys[prefix], size, exact=prefix not in estimated)
         for prefix, size in sizes.most_common()

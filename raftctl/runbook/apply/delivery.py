@@ -129,7 +129,8 @@ def deliver(
     decoder = msgspec.json.Decoder(Report | str)
 
     def ask(node: int) -> Report | CtlError:
-        host, words = host_in(urls[node]), ["sh", "-c", _FIND_PYTHON, "sh", _LOAD]
+        host = host_in(urls[node])
+        words = ["sh", "-c", _FIND_PYTHON, "sh", _LOAD]
         try:
             done = run_on(host, words, f"install of node {node}", stdin=inputs[node], limit_s=limit_s)
             reply = decoder.decode(done.stdout)
@@ -141,7 +142,8 @@ def deliver(
             return reply
         return CtlError("command_failed", f"node {node} on {host}", reasons=[printable(reply)])
 
-    calls, answers = ParallelCalls(ask), dict[int, Report | CtlError]()
+    calls = ParallelCalls(ask)
+    answers = dict[int, Report | CtlError]()
     calls.add([*requests])
     while len(answers) < len(requests):
         if (came := calls.next(within_s=1.0)) is None:

@@ -246,7 +246,8 @@ class Survey:
         return not self._works(timer, node) if (node := self.params.timers[timer]) else self._has_token(timer)
 
     def _token_sentence(self, name: str) -> str:
-        timer, node = TIMERS[name], self.params.timers[name]
+        timer = TIMERS[name]
+        node = self.params.timers[name]
         parts = [f"remove the token of {timer.owner}"] * self._has_token(name)
         parts += [f"add a new {timer.role} token of {timer.owner}, whose secret only node {node} gets"] * bool(node)
         return f"here and on every node: {'; '.join(parts)}"

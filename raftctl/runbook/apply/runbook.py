@@ -124,7 +124,8 @@ class Apply(Runbook):
     def _try_machines(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Survey:
         inventory = take_inventory(session, self._folder, observed)
         warn_of_gaps(session, self._folder, inventory)
-        urls, members = urls_of(inventory), observed.membership.members
+        urls = urls_of(inventory)
+        members = observed.membership.members
         if unknown := sorted({*self.params.timers.values()} - {0, *urls}):
             raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
         is_known = members or replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()})
@@ -198,13 +199,15 @@ class Apply(Runbook):
         return reports
 
     def _same_files(self, _run: Run, _observed: Observation) -> list[Finding]:
-        is_same, hint = self._digest() == self.state.digest, Advice("to make a new plan", self.command)
+        is_same = self._digest() == self.state.digest
+        hint = Advice("to make a new plan", self.command)
         measured = "unchanged" if is_same else "the files or the package have changed"
         return [finding("same-files", is_same, measured, "the files of the plan", hint=hint)]
 
     def _record_decisions(self, run: Run) -> None:
         """Write the kept and the revoked strays into the directory. Their lines are not in the journal, which others may read."""
-        state, folder = self.state, self._folder
+        state = self.state
+        folder = self._folder
         if self._survey is not None:
             reports = self._survey.reports
         else:
@@ -225,7 +228,8 @@ class Apply(Runbook):
     def _install(self, run: Run) -> str:
         if self.state.kept or self.state.revoked:
             self._record_decisions(run)
-        folder, nodes = self._folder, self.params.timers
+        folder = self._folder
+        nodes = self.params.timers
         tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in self.state.new_tokens if nodes[name]}
         if owners := {TIMERS[name].owner for name in self.state.new_tokens}:
             with folder.together():
@@ -270,7 +274,8 @@ class Apply(Runbook):
 
     def _check(self, run: Run) -> str:
         """Start the timers, which need a cluster, and record every node that is not as intended."""
-        state, session = self.state, run.session
+        state = self.state
+        session = run.session
         if self._survey is not None and not state.has_work:
             reports = self._survey.reports
             self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
@@ -309,7 +314,8 @@ class Apply(Runbook):
 
     def _what_next(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
         """Return the commands that make members of the machines, which this runbook never does."""
-        members, urls = observed.membership.nodes, self.state.urls
+        members = observed.membership.nodes
+        urls = self.state.urls
         if not members:
             if self.state.left or any(one.has_data for one in reports.values()):
                 return NO_ADVICE

@@ -55,7 +55,8 @@ def decide(
     Raises:
         CtlError: An id is not that of a stray, and its decision is not in the directory yet.
     """
-    found, recorded = strays_in(folder, reports), revocations(folder, reports)
+    found = strays_in(folder, reports)
+    recorded = revocations(folder, reports)
     _check_ids(folder, {one.id for one in found}, recorded, keep, revoke)
     strays = Strays([], [], [])
     for one in found:
@@ -106,7 +107,8 @@ def _check_ids(
 
 
 def how_to_decide(folder: CertificateFolder, ids: Sequence[str]) -> Advice:
-    command, them = folder.command(Command("cluster apply")), "it" if len(ids) == 1 else "them"
+    command = folder.command(Command("cluster apply"))
+    them = "it" if len(ids) == 1 else "them"
     return Advice(
         f"To keep {them}", command.with_options(keep=[*ids]), f"To revoke {them}", command.with_options(revoke=[*ids])
     )

@@ -81,7 +81,8 @@ class FinishRecovery(Runbook):
         return sorted({self.params.first, *self.params.members, *observed.membership.voters})
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        others, voters = self.others, self._voters(observed)
+        others = self.others
+        voters = self._voters(observed)
         steps = []
         if new := [node for node in others if node not in observed.membership.members]:
             steps.append(f"add {node_list(new, 'as a learner', 'as learners')}, which does not change the quorum")
@@ -138,7 +139,8 @@ class FinishRecovery(Runbook):
         silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
         emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
         text = "; ".join(strangers[node] for node in sorted(strangers)) or f"all belong to cluster {wanted[:8]}, or to none"
-        join, known = EngineCommand("new-cluster", config="node.toml", join=wanted), [*filter(None, statuses.values())]
+        join = EngineCommand("new-cluster", config="node.toml", join=wanted)
+        known = [*filter(None, statuses.values())]
         remedy = Advice(*(site_among(known, node).while_stopped(f"node {node}", join) for node in sorted(strangers)))
         if self.params.first in strangers:  # the first node holds the data from which the cluster continues
             remedy = Advice(

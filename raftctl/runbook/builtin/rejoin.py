@@ -190,7 +190,8 @@ class Rejoin(Rebuild):
 
     def why_needless(self, run: Run, observed: Observation) -> str:
         """Return a sentence if another run has rebuilt the node. Retired data that is newer than this run shows that."""
-        node, state = self._target, self.state
+        node = self._target
+        state = self.state
         if state.wipe_order or state.retired_before is None or run.progress.undoing or not self.still_holds(observed):
             return ""
         listing = run.session.engine.retired([node])[node]
@@ -247,7 +248,10 @@ class Rejoin(Rebuild):
         )
 
     def steps(self) -> Sequence[Step]:
-        node, driver, state, gone = self._target, self.params.driver, self.state, self._why_gone
+        node = self._target
+        driver = self.params.driver
+        state = self.state
+        gone = self._why_gone
         discards = self.params.discards
         title = f"Transfer leadership from node {node} to another voter"
         first = Step(name="transfer", title=title, do=lambda run: hand_over(run, node).summary)
@@ -326,7 +330,8 @@ class Rejoin(Rebuild):
         return [stays, *(one for one in rules if one.rule != "no-lock")]  # the lock and the permission belong to this run
 
     def _rules_to_wipe(self, run: Run, observed: Observation) -> list[Finding]:
-        node, order = self._target, self.state.wipe_order
+        node = self._target
+        order = self.state.wipe_order
         status = observed.status(node)
         if (
             status
@@ -455,7 +460,8 @@ class Rejoin(Rebuild):
 
     def _why_unprotected(self, run: Run) -> str:
         observed = run.client.observe()
-        leader, status = observed.leader, observed.status(self._target)
+        leader = observed.leader
+        status = observed.status(self._target)
         self._check_incarnation(status)
         if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
             return f"node {self._target} was started"
@@ -481,10 +487,12 @@ class Rejoin(Rebuild):
 
     def _discard(self, run: Run) -> None:
         """Delete the old data on request. If the driver has stopped the process, that must wait for the start."""
-        node, state = self._target, self.state
+        node = self._target
+        state = self.state
         if self.params.discards and (status := status_if_up(run.client, node)) is not None and status.can_discard:
             wipe.check_seen(run, state, node)
-            state.recovered, state.discarded = f"the old data of node {node} is deleted", True
+            state.recovered = f"the old data of node {node} is deleted"
+            state.discarded = True
             run.save()
             wipe.discard_retired(run, node)
 
@@ -557,7 +565,8 @@ def with_own_driver(session: Session, params: RejoinParams, progress: RunProgres
 
 def proof_lines(data: Mapping[str, Any]) -> list[Part]:
     """Return the proof as text, for both kinds of rejoin."""
-    proof, catch_up = data["proof"], data["catch_up"]
+    proof = data["proof"]
+    catch_up = data["catch_up"]
     if not proof.get("equal", True):
         return [f"Node {data['node']} of cluster {data['cluster']} has rejoined.", no_proof(proof)]
     shipped = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""

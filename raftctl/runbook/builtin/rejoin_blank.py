@@ -82,7 +82,8 @@ class RejoinBlank(Rebuild):
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """Return the progress of an earlier run. If the node's directory has changed again, return None to start anew."""
-        status, known = observed.status(self._target), state_of(progress.facts, BlankState).incarnation
+        status = observed.status(self._target)
+        known = state_of(progress.facts, BlankState).incarnation
         is_other = status is not None and known not in {"", status.incarnation}
         return None if is_other else with_own_driver(session, self.params, progress)
 
@@ -130,7 +131,8 @@ class RejoinBlank(Rebuild):
         )
 
     def steps(self) -> Sequence[Step]:
-        node, driver = self._target, self.params.driver
+        node = self._target
+        driver = self.params.driver
         first = Step(
             name="start",
             title=f"Start node {node} ({driver})",
@@ -173,8 +175,10 @@ class RejoinBlank(Rebuild):
         return f"node {self._target} answers"
 
     def _rules(self, run: Run, observed: Observation) -> list[Finding]:
-        done, state = run.progress.done, self.state
-        starts, retires = state.starts and "start" not in done, state.retires and "retire" not in done
+        done = run.progress.done
+        state = self.state
+        starts = state.starts and "start" not in done
+        retires = state.retires and "retire" not in done
         found = blank_rules(
             observed,
             self._target,

@@ -86,7 +86,9 @@ class ReplaceNode(Runbook):
         return {"target-voter", "new-node", "config-settled"} if is_changed else ()
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        old, new, address = self.params.old, self.params.new, self.params.address
+        old = self.params.old
+        new = self.params.new
+        address = self.params.address
         check_member(observed, old)
         voters = observed.membership.voters
         after = sorted({*voters, new} - {old})
@@ -108,7 +110,8 @@ class ReplaceNode(Runbook):
         )
 
     def steps(self) -> Sequence[Step]:
-        old, new = self.params.old, self.params.new
+        old = self.params.old
+        new = self.params.new
         return [
             preflight(lambda _run, observed: self._rules(observed, None), lambda run: check_source(run, new)),
             Step(name="add", title=f"Add node {new} as a learner", do=self._add, undo=self._remove_new_node, nodes=[new]),
@@ -125,7 +128,8 @@ class ReplaceNode(Runbook):
         ]
 
     def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
-        old, new = self.params.old, self.params.new
+        old = self.params.old
+        new = self.params.new
         membership = observed.membership
         voters = membership.voters
         is_new = new not in voters and new != old
@@ -186,11 +190,14 @@ class ReplaceNode(Runbook):
     # -- the change --------------------------------------------------------------------------------
 
     def _rules_to_replace(self, _run: Run, observed: Observation) -> list[Finding]:
-        old, new, voters = self.params.old, self.params.new, observed.membership.voters
+        old = self.params.old
+        new = self.params.new
+        voters = observed.membership.voters
         return [] if new in voters else [voters_have_quorum(observed, {*voters, new} - {old})]
 
     def _replace(self, run: Run) -> str:
-        old, new = self.params.old, self.params.new
+        old = self.params.old
+        new = self.params.new
 
         def replace(observed: Observation) -> None:
             expect = same_members(observed)

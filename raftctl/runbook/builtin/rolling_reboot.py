@@ -52,7 +52,8 @@ class RollingReboot(RollingRestart):
         return progress
 
     def _try_tools(self, run: Run, *, node: int) -> None:
-        machine, here = SshDriver(run, node), Path(_BOOT_ID)
+        machine = SshDriver(run, node)
+        here = Path(_BOOT_ID)
         if [*map(run.host_of, run.client.observe().membership.members)].count(machine.host) > 1:
             raise CtlError("command_failed", f"{machine.host} has several nodes, which a reboot would stop together")
         machine.check()
@@ -61,7 +62,8 @@ class RollingReboot(RollingRestart):
             raise CtlError("command_failed", f"raftctl itself runs on the machine of node {node}", hint=hint)
 
     def _restart(self, run: Run, *, node: int) -> str:
-        machine, driver = SshDriver(run, node), self._driver(run, node)
+        machine = SshDriver(run, node)
+        driver = self._driver(run, node)
         now = _boot_id(machine)
         if node not in self.state.boot_ids:
             self.state.boot_ids[node], self.state.engine_runs[node] = now, run.client.status(node).engine_run
@@ -82,7 +84,8 @@ class RollingReboot(RollingRestart):
         run.note(f"rebooting {machine.host}, and waiting for at most {limit}")
         with ignoring("connection_lost", "unreachable"):  # a reboot may end the connection before any reply
             machine.on_machine(["sh", "-c", _REBOOT_ONCE, "sh", before], "reboot")
-        again, why = run.poll(self.params.timeout_s, every_s=2.0), ""
+        again = run.poll(self.params.timeout_s, every_s=2.0)
+        why = ""
         while again():
             try:
                 if _boot_id(machine) != before:

@@ -73,7 +73,8 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
 
 def process_driver(session: Session, node: int) -> str:
     """Return the driver that starts a node's process, or `http` if there is none. A local cluster always has one."""
-    name, sandbox = session.settings.node(node).driver, sandbox_of(session.settings.context_or_none)
+    name = session.settings.node(node).driver
+    sandbox = sandbox_of(session.settings.context_or_none)
     return "local" if name == "http" and sandbox is not None else name
 
 

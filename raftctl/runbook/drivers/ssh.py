@@ -33,7 +33,8 @@ _COMMANDS: Final = {
 }
 _LOGIN_S: Final = 10.0
 """The time that may pass until a command begins on the machine."""
-_NOT_INSTALLED, _OTHER_NODE = 97, 98
+_NOT_INSTALLED = 97
+_OTHER_NODE = 98
 _IF_THIS_NODE: Final = rf"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
 text() {{ tr -d '\000' < {SERVICE_CONFIG} | tr '\r' '\n' | LC_ALL=C sed '1s/^[^ -~]*//'; }}
@@ -66,7 +67,8 @@ class SshDriver(CommandDriver):
         Raises:
             CtlError: As for `run_on`; `command_failed` also if the machine does not have the node.
         """
-        what, checked = f"{verb} of node {self.node}", ["sh", "-c", _IF_THIS_NODE, "sh", *self._identity, *words]
+        what = f"{verb} of node {self.node}"
+        checked = ["sh", "-c", _IF_THIS_NODE, "sh", *self._identity, *words]
         status, stdout, stderr = run_on(self.host, checked, what, limit_s=self.limit_s, poll=self.run.poll, check=False)
         if status == 0:
             return stdout

@@ -66,7 +66,8 @@ def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool
     if name != "manual":
         check_commands_are_ours()
     if name == "command":
-        entry, context = session.settings.node(node), session.settings.context_name or "NAME"
+        entry = session.settings.node(node)
+        context = session.settings.context_name or "NAME"
         check_templates(entry, node, wipes=wipes, loads=loads, examples=_EXAMPLES, context=context)
         warn_of_templates(session.output, entry, node)
     return name
@@ -102,14 +103,16 @@ class MemberDriver:
         Raises:
             CtlError: `needs_operator` if no report arrives in time; `refused` as for `check_report`.
         """
-        machine, run = self.machine, self._run
+        machine = self.machine
+        run = self._run
         if not machine.is_typed or self._report is not None:
             return
         path = runs_path() / f"{run.run_id}.{machine.node}.check"
         path.unlink(missing_ok=True)
         run.output.say(printable(f"please check {machine} with these commands, which change nothing"))
         self._print("check", {}, f" > {for_shell(str(path))}")
-        again, text = run.poll(self._limit_s), ""
+        again = run.poll(self._limit_s)
+        text = ""
         while "raftctl: manifest=" not in text or not text.endswith("\n"):
             if not again():
                 raise CtlError(AWAITS_OPERATOR, f"node {machine.node} is not checked yet", hint=TYPE_THEM)
@@ -134,7 +137,8 @@ class MemberDriver:
         The first stop of a run shows whether the context's commands reach another member. The other drivers identify
         the member before they act. After a later stop, a start would not be safe.
         """
-        run, machine = self._run, self.machine
+        run = self._run
+        machine = self.machine
         run.guard()
         members = run.session.etcd.listed_members()
 
@@ -174,10 +178,12 @@ class MemberDriver:
         Raises:
             CtlError: `needs_attention` if the member has answered under a wrong id, or with an empty store.
         """
-        client, place = self._run.session.etcd, self.machine.place
+        client = self._run.session.etcd
+        place = self.machine.place
         if (status := client.answer_at(place.client_url)) is None:
             return False
-        member, cluster = f"{status.header.member:x}", f"{status.header.cluster:x}"
+        member = f"{status.header.member:x}"
+        cluster = f"{status.header.cluster:x}"
         if client.identity.id not in {"", cluster}:
             self.stop_stranger(f"as a member of the cluster {cluster}, not of {client.identity.id}")
         if member == place.old_id != member_id:
@@ -229,7 +235,9 @@ class MemberDriver:
 
     def join(self, new_id: str, limit: Limit) -> None:
         """Start the empty member with the new member list, and wait until it answers; see `answers`."""
-        machine, members, values = self.machine, self._state.initial_cluster, {"member_id": new_id}
+        machine = self.machine
+        members = self._state.initial_cluster
+        values = {"member_id": new_id}
         request = f"start node {machine.node} with an empty data directory"
         if machine.driver == "manual":
             self._say(f"{request} and these options: {options_to_join(machine.place.name, members)}")
@@ -275,7 +283,8 @@ class MemberDriver:
             self._local.check_runs()
 
     def _until(self, seen: Callable[[], bool], request: str, *, polls: int = 1, guarded: bool = False) -> None:
-        again, count = self._run.poll(self._limit_s, guarded=guarded), 0
+        again = self._run.poll(self._limit_s, guarded=guarded)
+        count = 0
         while (count := count + 1 if seen() else 0) < polls:
             self.check_runs()
             if not again():
@@ -311,7 +320,8 @@ class MemberDriver:
         Until the machine has sent a report, the scripts may be missing there, so the command that copies them
         is printed too.
         """
-        pod, say = self.machine.pod, self._run.output.say
+        pod = self.machine.pod
+        say = self._run.output.say
         if pod is not None and verb in {"check", "stop"} and self._report is None:
             say(printable(f"  $ {pod.copy_command}"))
         if pod is not None or verb in {"load", "restore"}:

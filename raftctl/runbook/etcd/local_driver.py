@@ -263,7 +263,8 @@ class LocalMember:
             CtlError: `command_failed` if a directory cannot be renamed.
         """
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        data, log = self._process.data_dir / "member", self._process.path("wal-dir")
+        data = self._process.data_dir / "member"
+        log = self._process.path("wal-dir")
         moves = [(data, data.with_name(f"retired-{now}"))]
         moves += [] if log is None else [(log, log.with_name(f"{log.name}.retired-{now}"))]
         done = []

@@ -144,7 +144,8 @@ class Machine(msgspec.Struct, frozen=True):
             values: The placeholders that the run knows.
             report: The latest report of the machine, if any.
         """
-        place, argument = self.place, values.get(_ARGUMENTS.get(verb, ""), "")
+        place = self.place
+        argument = values.get(_ARGUMENTS.get(verb, ""), "")
         names = [f"RAFTCTL_MEMBER_NAME={place.name}", f"RAFTCTL_MEMBER_URL={place.peer_url}"]
         if self.pod is not None:
             reported = report.manifest if report is not None and self.is_typed else None

@@ -115,7 +115,8 @@ class MachineReport:
         if needs.wipes:
             manifest.joining(f"{name}=https://localhost:2380")
         for option in ("data-dir", "wal-dir") if finds_directories else ():
-            found, mounted = self._values.get(option), manifest.on_host(option) or manifest.options.get(option, "")
+            found = self._values.get(option)
+            mounted = manifest.on_host(option) or manifest.options.get(option, "")
             if found is not None and PurePosixPath(found) != PurePosixPath(mounted):
                 variable = option.upper().replace("-", "_")
                 hint = f"set {variable} in the commands of this node, or for the driver ssh in /etc/etcd-member"

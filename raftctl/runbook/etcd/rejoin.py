@@ -104,7 +104,8 @@ class EtcdRejoin(Runbook):
         """
         if "remove" not in progress.begun:
             return None
-        state, name = state_of(progress.facts, EtcdRejoinState), session.settings.node(self.node).member
+        state = state_of(progress.facts, EtcdRejoinState)
+        name = session.settings.node(self.node).member
         if name not in {None, state.name}:
             place = f"contexts.{session.settings.context_name}.nodes"
             message = f"an unfinished run rebuilds {state.name} as node {self.node}, which is {name} in this context"
@@ -117,12 +118,14 @@ class EtcdRejoin(Runbook):
         return {"members-settled", "can-add"} if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        node, how = self.node, "with its driver"
+        node = self.node
+        how = "with its driver"
         notes: list[str] = []
         findings = membership.rules_before_removal(session, observed, node, lock_holder)
         state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
-            place, members = session.etcd.place_of(node), session.etcd.listed_members()
+            place = session.etcd.place_of(node)
+            members = session.etcd.listed_members()
             state.name, state.old_id, state.peer_url, state.client_url = msgspec.structs.astuple(place)
             state.peer_urls, state.members_before = [*members[node].peer_urls], initial_cluster_of(members.values())
             state.committed = index_of(observed.leader.committed)
@@ -147,7 +150,9 @@ class EtcdRejoin(Runbook):
         return Plan(what=what, findings=findings, steps=steps, notes=notes, state=state)
 
     def steps(self) -> Sequence[Step]:
-        node, driver, state = self.node, self.params.driver, self.state
+        node = self.node
+        driver = self.params.driver
+        state = self.state
         return [
             Step(name="preflight", title="Repeat the checks, and save a snapshot", rules=self._to_remove, do=self._prepare),
             Step(
@@ -193,8 +198,10 @@ class EtcdRejoin(Runbook):
 
     def _is_same(self, run: Run) -> Finding:
         """Return the rule that no other run has rebuilt the member. Data from such a rebuild must be kept."""
-        state, members = self.state, run.session.etcd.listed_members().values()
-        rule, wanted = "not-rebuilt", "no other run has started the member under a new id"
+        state = self.state
+        members = run.session.etcd.listed_members().values()
+        rule = "not-rebuilt"
+        wanted = "no other run has started the member under a new id"
         if not members:
             return unknown(rule, "no member answers", wanted, hint=see("doctor"))
         others = [one for one in members if one.name and state.has_url(one) and not (state.is_old(one) or state.is_new(one))]
@@ -251,7 +258,8 @@ class EtcdRejoin(Runbook):
         return "you empty the directory when you start the member" if driver.machine.is_typed else ""
 
     def _start(self, run: Run) -> str:
-        driver, state = self._driver(run), self.state
+        driver = self._driver(run)
+        state = self.state
         try:
             if not driver.answers(state.new_id):  # a resumed run may have started the member already
                 membership.await_listed(run, state, self.params.timeout_s)
@@ -259,7 +267,8 @@ class EtcdRejoin(Runbook):
                 driver.join(state.new_id, self.params)
         except CtlError as error:
             if error.code == "needs_attention" or (error.code != "lock_lost" and not driver.machine.asks):
-                state.start_failed, state.retired = True, ""
+                state.start_failed = True
+                state.retired = ""
                 run.save()
             raise
         return f"node {self.node} answers under its new id {state.new_id}"
@@ -269,7 +278,8 @@ class EtcdRejoin(Runbook):
 
         Data that the member has received under its new id must be kept.
         """
-        driver, state = self._driver(run), self.state
+        driver = self._driver(run)
+        state = self.state
 
         def has_nothing() -> bool:
             """Return whether the new member has no data yet that must be kept.

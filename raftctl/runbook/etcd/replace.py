@@ -74,7 +74,8 @@ class EtcdReplace(Runbook):
         if (member := session.etcd.listed_members().get(old)) is not None:
             state.old_id = f"{member.id:x}"
             is_url_free |= old_first and not member.name and url in member.peer_urls  # rejoin-node needs a name
-        leave, join = f"remove node {old}", [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
+        leave = f"remove node {old}"
+        join = [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
         is_free = is_url_free and name not in names
         findings.append(
             finding("new-member", is_free, "free" if is_free else "already in use", "an unused name and peer URL")
@@ -107,7 +108,8 @@ class EtcdReplace(Runbook):
 
     def _to_remove(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for the removal. A running member is removed only while its replacement is up."""
-        rules, state = rules_to_remove(run, observed, self.state.is_old), self.state
+        rules = rules_to_remove(run, observed, self.state.is_old)
+        state = self.state
         if rules and "catch-up" in run.progress.done:
             is_up = number_of(run, state.is_new) in observed.up_without(self.params.old)
             measured = f"{state.name} {'is up' if is_up else 'is unreachable, or is not a voter'}"
@@ -119,7 +121,9 @@ class EtcdReplace(Runbook):
 
     def _start(self, run: Run) -> str:
         """Ask a person to start the new member. The member counts as started once it has published its name."""
-        client, state, limit_s = run.session.etcd, self.state, self.params.timeout_s
+        client = run.session.etcd
+        state = self.state
+        limit_s = self.params.timeout_s
         membership.await_listed(run, state, limit_s)
         options = options_to_join(state.name, initial_cluster_of(client.members(), {int(state.new_id, 16): state.name}))
         run.output.say(f"please start {state.name} with an empty data directory and these options: {options}")
@@ -141,5 +145,6 @@ class EtcdReplace(Runbook):
         return {name: getattr(self.state, name) for name in ("name", "new_node", "old_id", "new_id", "hash")}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
-        new, old = f"Node {data['new_node']} ({data['name']})", f"node {data['node']} of cluster {data['cluster']}"
+        new = f"Node {data['new_node']} ({data['name']})"
+        old = f"node {data['node']} of cluster {data['cluster']}"
         return [f"{new} has replaced {old}, and has the same data as the other members."]

@@ -47,7 +47,8 @@ class EtcdRestart(RollingRestart):
             return None
         state = state_of(left.facts, EtcdRestartState)
         for node in state.order:
-            place, report = state.members.get(node), observed.report(node)
+            place = state.members.get(node)
+            report = observed.report(node)
             if place is None or report is None or report.name != place.name:
                 return None  # the members or their numbers have changed
             locate(session, state, node, self.params.drivers[node], place)
@@ -80,7 +81,8 @@ class EtcdRestart(RollingRestart):
             wait_until_healthy(run, self.params.timeout_s)
 
     def _restart(self, run: Run, *, node: int) -> str:
-        driver, state = self._member(run, node), self.state
+        driver = self._member(run, node)
+        state = self.state
         if node not in state.stopped:
             if run.client.observe(full_timeout_for=ALL_NODES).up_without(node):
                 hand_over(run, node)
@@ -94,7 +96,8 @@ class EtcdRestart(RollingRestart):
         return f"node {node} is running again and has caught up"
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
-        driver, state = self._member(run, node), self.state
+        driver = self._member(run, node)
+        state = self.state
         is_back = f"restart-{node}" in run.progress.done or (node in state.stopped and driver.machine.listens())
         if node in state.strangers:
             run.output.warn(f"node {node} stays stopped; to rebuild it", Command("rejoin-node", node))

@@ -131,7 +131,8 @@ class EtcdRestore(Runbook):
 
     def _to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
-        state, rules = self.state, [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
+        state = self.state
+        rules = [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
         if observed.statuses and (self.params.file is None or (observed.quorum.reached and not state.had_quorum)):
             rules.append(quorum_lost(observed))
         # If the plan saw a quorum, it has already accepted the loss of new writes.
@@ -171,7 +172,8 @@ class EtcdRestore(Runbook):
         for one in later:
             if one.outcome != "undone" and any(record.get("step") == "stop" for record in one.records):
                 return f"run {one.run_id}"
-        ours, strangers = {self.state.old_id, self._cluster_id}, self.state.strangers
+        ours = {self.state.old_id, self._cluster_id}
+        strangers = self.state.strangers
         counts = Counter(cluster for node, cluster in self._sighted(run) if cluster not in ours and node not in strangers)
         others = [cluster for cluster, count in counts.items() if count >= majority(len(self._nodes))]
         return f"the restore that made cluster {others[0]}" if others and self.state.old_id else None
@@ -196,7 +198,8 @@ class EtcdRestore(Runbook):
         return f"saved {human_bytes(size)} from node {best.node_id} in {path}"
 
     def _build(self, run: Run) -> str:
-        params, state = self.params, self.state
+        params = self.params
+        state = self.state
         snapshot = Path(params.file.path if params.file else state.backup or "")
         restored = params.etcdutl.revision_of(snapshot, run.poll)
         options = ["--initial-cluster", self._members(), "--initial-cluster-token", state.token]
@@ -212,12 +215,14 @@ class EtcdRestore(Runbook):
                     raise CtlError("refused", f"{snapshot} has changed since the plan", hint="run the command again")
         except OSError as error:
             raise CtlError("command_failed", f"the new data cannot be written to {_archives(run)}: {error}") from error
-        state.snapshot, state.snapshot_revision = str(snapshot), restored
+        state.snapshot = str(snapshot)
+        state.snapshot_revision = restored
         return f"the snapshot has revision {restored}"
 
     def _stop(self, run: Run) -> str:
         """Stop all members, the running members last. If a machine is off, the run then fails before any service is lost."""
-        members, driven = self.params.members, self._driven(run)
+        members = self.params.members
+        driven = self._driven(run)
         running = listening(members)
         asked = [node for node in running if node not in driven]
 
@@ -267,7 +272,8 @@ class EtcdRestore(Runbook):
         self._loaded.add(node)
 
     def _start(self, run: Run) -> str:
-        waiting, driven = self._not_restored(run), self._driven(run)
+        waiting = self._not_restored(run)
+        driven = self._driven(run)
         self.state.initial_cluster = self._members()  # a journal of version 0.3 lacks this field
         started = [node for node in waiting if node in driven]
         for node in started:
@@ -282,7 +288,8 @@ class EtcdRestore(Runbook):
         return f"all members belong to the new cluster {self._cluster_id}"
 
     def _prove(self, run: Run) -> str:
-        client, state = run.session.etcd, self.state
+        client = run.session.etcd
+        state = self.state
         with _explaining_old_passwords(run):  # a status may need no login, so this may be the first one
             self._follow(run)
             # The snapshot contains the alarms of the old members.
@@ -300,9 +307,12 @@ class EtcdRestore(Runbook):
 
         If no endpoint is left, the context gets the members' URLs.
         """
-        settings, client, cluster_id = run.session.settings, run.session.etcd, self._cluster_id
+        settings = run.session.settings
+        client = run.session.etcd
+        cluster_id = self._cluster_id
         urls = [member.client_urls[0] for member in self.params.members.values()]
-        name, entry = settings.context_name, settings.context
+        name = settings.context_name
+        entry = settings.context
         if name is not None and entry is not None and settings.endpoints_are_of_context:
             kept = [url for url in settings.endpoints if url in urls or client.cluster_at(url) == cluster_id]
             named = cluster_id if entry.cluster_id else None
@@ -347,13 +357,16 @@ class EtcdRestore(Runbook):
         All members are stopped before any member gets its old data, because the others could still form the
         new cluster.
         """
-        state, driven, old = self.state, self._driven(run), self._clusters(run)
+        state = self.state
+        driven = self._driven(run)
+        old = self._clusters(run)
         if (successor := self._successor(run)) is not None:
             run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
         self._is_undoing = True
         touched = [node for node in driven if node in state.stopping and node not in state.back]
-        loaded, ran = touched if run.has_begun("load") else [], {*state.running, *self._returned(run, old)}
+        loaded = touched if run.has_begun("load") else []
+        ran = {*state.running, *self._returned(run, old)}
         typed = [node for node in self._nodes if node not in driven and node not in old]
         asked = typed if run.has_begun("start") else []
         stopped = [node for node in typed if node in asked or not self._driver(run, node).machine.listens()]
@@ -401,7 +414,8 @@ class EtcdRestore(Runbook):
         return initial_cluster_of([*(self.params.members[node] for node in self._nodes), *more])
 
     def _act(self, run: Run, node: int, verbs: str, request: str = "") -> None:
-        driver, archive = self._driver(run, node), _archives(run) / f"{node}.tar"
+        driver = self._driver(run, node)
+        archive = _archives(run) / f"{node}.tar"
         driver.act(verbs, f"go to {driver.machine}: {request}", retired=self.state.retired, archive=archive)
 
     def _driver(self, run: Run, node: int) -> MemberDriver:
@@ -422,8 +436,10 @@ class EtcdRestore(Runbook):
         While a person has to act, neither the time limit nor Ctrl-C undoes the run. `guarded` is as for
         `Run.poll`.
         """
-        again, driven = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded), {*self._driven(run)}
-        limit, resume = human_seconds(self.params.timeout_s), Command("runs resume", run.run_id)
+        again = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded)
+        driven = {*self._driven(run)}
+        limit = human_seconds(self.params.timeout_s)
+        resume = Command("runs resume", run.run_id)
         try:
             if {*nodes} - driven:
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))

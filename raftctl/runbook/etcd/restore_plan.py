@@ -147,9 +147,12 @@ def restores(cluster: str) -> list[RunFile]:
 
 def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
     """Return the plan; see `Runbook.plan`."""
-    cluster, best = session.settings.context_name or "", best_copy(observed)
-    file, nodes = params.file, sorted(params.members)
-    running, earlier = listening(params.members), restores(cluster)
+    cluster = session.settings.context_name or ""
+    best = best_copy(observed)
+    file = params.file
+    nodes = sorted(params.members)
+    running = listening(params.members)
+    earlier = restores(cluster)
     present = highest_revision(observed)
     # Earlier restores count, so that restoring the same file twice gives a higher revision.
     given = [state_of(run.began.facts, EtcdRestoreState).revision for run in earlier]
@@ -207,7 +210,8 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
 
 
 def _rules_of(params: EtcdRestoreParams, file: SnapshotFile) -> list[Finding]:
-    wanted, hint = "the file ends with its hash", "if the file is a copy of member/snap/db, add --override snapshot-intact"
+    wanted = "the file ends with its hash"
+    hint = "if the file is a copy of member/snap/db, add --override snapshot-intact"
     known = [*params.members.values(), *params.left_out.values(), *params.before.values()]
     return [
         finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted, overridable=True)
@@ -218,7 +222,9 @@ def _rules_of(params: EtcdRestoreParams, file: SnapshotFile) -> list[Finding]:
 
 
 def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> list[Hint]:
-    file, left, notes = params.file, sorted(params.given_up), list[Hint]()
+    file = params.file
+    left = sorted(params.given_up)
+    notes = list[Hint]()
     if file is None:
         notes.append(f"writes after revision {present} are lost, even if the other members acknowledged them")
     else:
@@ -249,5 +255,6 @@ def _peer_urls(members: Iterable[Member]) -> list[str]:
 def _has_space(needed: int) -> Finding:
     folder = next(path for path in (runs_path(), *runs_path().absolute().parents) if path.exists())
     free = shutil.disk_usage(folder).free
-    measured, hint = f"{human_bytes(free)} free", f"free some space in {folder}, or set RAFTCTL_STATE to another directory"
+    measured = f"{human_bytes(free)} free"
+    hint = f"free some space in {folder}, or set RAFTCTL_STATE to another directory"
     return finding("space", free >= needed, measured, f"{human_bytes(needed)} for the new data of all members", hint=hint)

@@ -88,7 +88,8 @@ def own_manifest(path: Path) -> Manifest | None:
 def is_pod_of(manifest: Manifest, name: str, peer_url: str, client_url: str = "") -> bool:
     """Return whether a manifest has the member's name and one of the member's URLs."""
     options = manifest.options
-    peers, clients = options.get("initial-advertise-peer-urls", peer_url), options.get("advertise-client-urls", "-")
+    peers = options.get("initial-advertise-peer-urls", peer_url)
+    clients = options.get("advertise-client-urls", "-")
     return options.get("name") == name and (peer_url in peers.split(",") or client_url in clients.split(","))
 
 
@@ -98,7 +99,8 @@ def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> St
     Raises:
         CtlError: `usage` if the manifest cannot be read; `refused` as for `directories_of`.
     """
-    manifest, host = own_manifest(path), (host_and_port(peer_url) or (name, 0))[0]
+    manifest = own_manifest(path)
+    host = (host_and_port(peer_url) or (name, 0))[0]
     if manifest is None or not is_pod_of(manifest, name, peer_url, client_url):
         return StaticPod(str(path), host)
     return StaticPod(str(path), host, *directories_of(manifest, os.environ.get("DATA_DIR"), os.environ.get("WAL_DIR")))
@@ -114,7 +116,8 @@ def directories_of(manifest: Manifest, data: str | None = None, wal: str | None 
     Raises:
         CtlError: `refused` if the manifest mounts no hostPath for one of the directories.
     """
-    data, wal = data or manifest.on_host("data-dir"), wal or manifest.on_host("wal-dir")
+    data = data or manifest.on_host("data-dir")
+    wal = wal or manifest.on_host("wal-dir")
     if data is None or (wal is None and manifest.options.get("wal-dir")):
         option, variable = ("data-dir", "DATA_DIR") if data is None else ("wal-dir", "WAL_DIR")
         hint = f"set {variable} to that directory on its machine, or use --driver manual"

@@ -177,7 +177,8 @@ def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> 
 
 def progress_text(observed: Observation, target: int) -> str:
     """Return the progress according to the leader, and why the node itself reports no progress."""
-    status, replication = observed.status(target), observed.replication(target)
+    status = observed.status(target)
+    replication = observed.replication(target)
     text = replication.condition if replication is not None else "no leader reports on it"
     if status is None:
         return f"it does not answer; {'according to the leader: ' * (replication is not None)}{text}"

@@ -105,7 +105,8 @@ def _check_log(run: Run, target: int) -> None:
 def _compare_installed(run: Run, target: int) -> Proof | None:
     """Return the proof at the last entry of a database that the target has installed, or None if there is no such proof."""
     observed = run.client.observe()
-    status, leader = observed.status(target), observed.leader
+    status = observed.status(target)
+    leader = observed.leader
     if status is None or status.snapshot is None or status.snapshot != status.purged:
         return None
     if leader is None or leader.node_id == target:
@@ -141,7 +142,8 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
     Raises:
         CtlError: `digest_mismatch` if the digests prove that the data differs.
     """
-    ours, theirs = found[other], found[target]
+    ours = found[other]
+    theirs = found[target]
     if hashes_own_snapshot(ours.program) or hashes_own_snapshot(theirs.program):
         return Proof(ours.index, ours.digest, ours.algorithm, leader, other, equal=ours.digest == theirs.digest)
     if ours.digest != theirs.digest and not ours.is_comparable(theirs):

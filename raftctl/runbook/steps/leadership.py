@@ -64,7 +64,8 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
             return  # a new leader has not heard from the other voters yet
         if not heirs:
             raise CtlError("target_unreachable", "no other voter can take over leadership")
-        has_led, expect = True, Expect(term=leader.term, leader=leader.node_id)
+        has_led = True
+        expect = Expect(term=leader.term, leader=leader.node_id)
         run.client.transfer_leader(best_successor(observed, heirs), expect=expect, wait_s=BARRIER_WAIT_S)
 
     def another_leads(observed: Observation) -> bool:

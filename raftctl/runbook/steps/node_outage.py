@@ -99,7 +99,8 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
 
 
 def all_healthy(observed: Observation, *, overridable: bool = False) -> Finding:
-    lacking, wanted = not_healthy(observed), "every member is up and has caught up"
+    lacking = not_healthy(observed)
+    wanted = "every member is up and has caught up"
     hint = "" if overridable else see("doctor")  # without a hint, a refusal names the override
     return finding("all-healthy", not lacking, "; ".join(lacking) or wanted, wanted, hint=hint, overridable=overridable)
 

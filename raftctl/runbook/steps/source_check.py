@@ -59,14 +59,16 @@ def check_source(run: Run, target: int) -> str:
     Raises:
         CtlError: `refused` if the leader's data differs, or a witness could not be compared.
     """
-    begun, observed = time.monotonic(), run.client.observe()
+    begun = time.monotonic()
+    observed = run.client.observe()
     if not run.sources or (observed.leader is not None and observed.leader.node_id not in run.sources):
         try:
             found, equal = retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
         except CtlError as error:
             if error.code in {"lock_lost", *LEADER_CHANGED}:
                 raise
-            found, equal = replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), []
+            found = replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message)
+            equal = []
         (found,) = run.overridden([found])
         enforce([found], f"copy unconfirmed data to node {target}")
         if found.verdict is not Verdict.OK and str(found) not in run.output.warnings:
@@ -84,11 +86,14 @@ def source_agrees(source: int, digests: dict[int, DigestReply]) -> tuple[Finding
         measured = f"the data of the leader, node {source}, differs from that of {node_list(sorted({*digests} - {*equal}))}"
         if not any(hashes_own_snapshot(reply.program) for reply in digests.values()):
             return replace(SOURCE_AGREES, verdict=Verdict.FAIL, measured=measured, hint=_HINT), equal
-        verdict, measured = Verdict.WARN, f"{measured}, but the application may encode equal states differently"
+        verdict = Verdict.WARN
+        measured = f"{measured}, but the application may encode equal states differently"
     elif len(equal) > 1:
-        verdict, measured = Verdict.OK, f"{node_list(equal)} have the same data"
+        verdict = Verdict.OK
+        measured = f"{node_list(equal)} have the same data"
     else:
-        verdict, measured = Verdict.WARN, "no other undamaged voter can be compared with the leader"
+        verdict = Verdict.WARN
+        measured = "no other undamaged voter can be compared with the leader"
     return replace(SOURCE_AGREES, verdict=verdict, measured=measured), equal
 
 
@@ -111,7 +116,8 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
     The leader can send the very state that it reads for this comparison, unless the members change in between.
     The target need not read its data while the other voters may form a majority.
     """
-    leader, voters = leader_of(observed), observed.membership.voters
+    leader = leader_of(observed)
+    voters = observed.membership.voters
     if observed.is_etcd or (leader.data_bytes or 0) < PREPARED_FROM_BYTES or leader.node_id == target:
         return {}
     sides = {}

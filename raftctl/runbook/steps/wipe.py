@@ -135,7 +135,8 @@ def is_seen(run: Run, state: WipeState, target: int) -> bool:
     """
 
     def ask() -> tuple[NodeStatus, RetiredList | None]:
-        status, listing = run.client.status(target), run.session.engine.retired([target])[target]
+        status = run.client.status(target)
+        listing = run.session.engine.retired([target])[target]
         if isinstance(listing, CtlError) and listing.status != HTTPStatus.NOT_FOUND:
             raise listing
         return status, None if isinstance(listing, CtlError) else listing
@@ -161,7 +162,9 @@ def check_seen(run: Run, state: WipeState, target: int) -> None:
     """
     state.wipe_seen = state.wipe_seen or is_seen(run, state, target)
     if not state.wipe_seen:
-        state.wipe_order, state.retired_to, state.ran_wiped = None, "", False
+        state.wipe_order = None
+        state.retired_to = ""
+        state.ran_wiped = False
         run.save()
         hint = f"check that the driver's wipe command acts on the data directory of node {target}"
         raise CtlError("not_observed", f"node {target} runs, but shows no sign of a wipe", hint=hint)
@@ -217,7 +220,9 @@ def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
     if state.recovered or status is None or not _has_run_since(run, target, order):
         return state.recovered
     if not is_seen(run, state, target):
-        state.wipe_order, state.retired_to, state.ran_wiped = None, "", False
+        state.wipe_order = None
+        state.retired_to = ""
+        state.ran_wiped = False
     elif status.recovering is None:
         state.recovered = f"node {target} has already received new data (beyond {order.recover_until})"
     elif _place(status.last_log) > _place(order.recover_until):

@@ -142,7 +142,8 @@ def parse(text: str, where: str) -> RunbookFile:
 
 def _coerced(document: dict[str, Any]) -> dict[str, Any]:
     """Return the document, with numeric time limits and numeric defaults of parameters converted to strings."""
-    steps, parameters = document.get("steps"), document.get("parameters")
+    steps = document.get("steps")
+    parameters = document.get("parameters")
     entries = [(entry, "time-limit") for entry in steps] if isinstance(steps, list) else []
     entries += [(entry, "default") for entry in parameters.values()] if isinstance(parameters, dict) else []
     for entry, key in entries:
@@ -185,7 +186,8 @@ def _in_file_terms(message: str) -> str:
     step = re.match(r"\.steps\[(\d+)\]\.?", path)
     word = (path[step.end() :] if step else path).strip(".`")
     where = (f"step {int(step[1]) + 1}" if step else "the runbook") + (f", {word}" if word else "")
-    missing, unknown = _MISSING.search(what), re.search(r"unknown field `(.+)`", what)
+    missing = _MISSING.search(what)
+    unknown = re.search(r"unknown field `(.+)`", what)
     if missing is not None:
         return f"{where} has no {missing[1]}"
     if unknown is not None:
@@ -228,9 +230,11 @@ def _check_keys(step: StepEntry, where: str) -> None:
     words = ACTIONS.get(step.do)
     if words is None:
         raise _invalid(where, f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
-    needs, may = words[0], words[1] | {"time-limit"}
+    needs = words[0]
+    may = words[1] | {"time-limit"}
     present = {name for name in _step_words() if getattr(step, name.replace("-", "_")) not in (None, "")} - {"do", "name"}
-    missing, surplus = sorted(needs - present), sorted(present - needs - may)
+    missing = sorted(needs - present)
+    surplus = sorted(present - needs - may)
     if missing:
         raise _invalid(where, f"{step.do} needs {', '.join(missing)}")
     if surplus:

@@ -295,7 +295,8 @@ class FileRunbook(Runbook):
             observed = run.client.observe()
             return observed.leader is not None if entry.until == "leader" else not not_healthy(observed)
 
-        goal, limit = _goal(entry), human_seconds(limit_s)
+        goal = _goal(entry)
+        limit = human_seconds(limit_s)
         run.output.say(f"please {instruction}; waiting up to {limit} until {goal}")
         run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=entry.until == "down")
         return goal
