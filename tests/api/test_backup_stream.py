@@ -12,7 +12,7 @@ import pytest
 from raft_engine.api import backup_stream
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
 from raft_engine.errors import Damaged, StorageError
-from raft_engine.kv import disk_store
+from raft_engine.kv import open_views
 from raft_engine.kv.disk_store import DiskStore, newest_file
 from raft_engine.kv.stream import decode_state
 from raft_engine.storage.backup_format import BackupReader
@@ -87,19 +87,19 @@ def test_closing_releases_the_view(log):
 async def test_a_slow_reader_gets_the_rest_from_a_file_and_the_view_is_released(log, monkeypatch):
     with begin(log.store) as stream:
         first = stream.read(0, 1000)
-        monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MAX", -1)
+        monkeypatch.setattr(open_views, "HELD_BACK_BYTES_MAX", -1)
         await until(lambda: log.store.view_count == 0)
         assert state_in(read_on(stream, first)) == contents(log.store)
 
 
 async def test_it_fails_before_it_fills_the_disk(log, monkeypatch):
-    monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MIN", 10_000)
+    monkeypatch.setattr(open_views, "HELD_BACK_BYTES_MIN", 10_000)
     monkeypatch.setattr(Files, "free_bytes", lambda *_: 1_000_000)
     with begin(log.store) as stream:
         first = stream.read(0, 1)
         log.put(b"more", bytes(100_000))
         log.store.flush()
-        assert (log.store.view_count, log.store._now.database.wal.size()) == (0, 0)
+        assert (log.store.view_count, log.store._writer.now.database.wal.size()) == (0, 0)
         with pytest.raises(StorageError, match=r"cancelled.* 0 MiB"):
             read_on(stream, first)
     assert not log.store.damage

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.api.raft import Raft
-from raft_engine.kv import disk_store
+from raft_engine.kv import layer_writer
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.database import Database
 from raft_engine.kv.disk_store import DiskStore
@@ -100,7 +100,7 @@ def stuck(monkeypatch: pytest.MonkeyPatch) -> Iterator[Gate]:
 
     monkeypatch.setattr(Database, "write", wait_and_write)
     for bound in ("LAYER_BYTES", "SLOWING_BYTES", "WAITING_BYTES_MAX"):
-        monkeypatch.setattr(disk_store, bound, 1000)
+        monkeypatch.setattr(layer_writer, bound, 1000)
     yield gate
     gate.open()
 

@@ -97,7 +97,7 @@ def test_a_database_with_page_checksums_opens_with_its_write_ahead_log(copy_of, 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "applied", "last"), ENDS)
 def test_the_database_of_an_earlier_release_is_converted(copy_of, monkeypatch, name, applied, last):
-    monkeypatch.setattr("raft_engine.kv.disk_store.IDLE_S", 0.01)
+    monkeypatch.setattr("raft_engine.kv.layer_writer.IDLE_S", 0.01)
     path = copy_of(name)
     with closing(opened(path)) as node, closing(open_node_store(node)) as store:
         restore_node(node.log, node.snapshots, store)

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from raft_engine.errors import StorageFailed
-from raft_engine.kv import conversion, disk_store
+from raft_engine.kv import conversion, disk_store, layer_writer
 from raft_engine.kv.commands import Delete, Put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def kind(monkeypatch) -> None:
     """Only the disk here."""
-    monkeypatch.setattr(disk_store, "IDLE_S", 0.005)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 0.005)
     monkeypatch.setattr(disk_store, "REMEMBERED_MAX", 3)
 
 
@@ -177,7 +177,7 @@ def test_an_installed_snapshot_is_not_replaced_by_the_conversion(old, monkeypatc
 def test_an_installed_file_does_not_wait_for_the_retry_of_the_file_before(old, tmp_path, monkeypatch, has_failed):
     sent, finish, tried = shutil.copy(old[0] / "state-1.db", tmp_path / "sent"), conversion._Attempt.finish, []
     monkeypatch.setattr(conversion, "RETRY_S", math.inf)
-    monkeypatch.setattr(disk_store, "IDLE_S", 3600)  # only `make_durable` continues the conversion
+    monkeypatch.setattr(layer_writer, "IDLE_S", 3600)  # only `make_durable` continues the conversion
 
     def fail_in_the_first_file(attempt):
         tried.append(attempt.source.path.name)
@@ -201,7 +201,7 @@ def test_an_installed_file_does_not_wait_for_the_retry_of_the_file_before(old, t
 
 
 def test_a_failed_rename_beside_an_open_view_is_reported(old, monkeypatch):
-    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 3600)
     monkeypatch.setattr(Files, "rename", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
     with converting(old[0]) as store:
         store.watch_failure((failures := Queue()).put)
@@ -209,7 +209,7 @@ def test_a_failed_rename_beside_an_open_view_is_reported(old, monkeypatch):
         store.flush()
         store._converter._attempt.copied.result(DEADLINE_S)
         with closing(store.present_view()) as view:
-            store._thread.join(DEADLINE_S)
+            store._writer._thread.join(DEADLINE_S)
             assert isinstance(failures.get_nowait(), StorageFailed)
             assert sum(block.row_count for block in view.blocks()) == 4000
     with closing(DiskStore(old[0])) as store:

@@ -75,7 +75,7 @@ def steps(directory: Path) -> Iterator[Step]:
     beginning.
     """
     store = DiskStore(directory, write_after_s=0.001)
-    upto, database = 0, store._now.database
+    upto, database = 0, store._writer.now.database
     # as if a reader prevented each checkpoint that follows a commit
     checkpoint, database._checkpoint = database._checkpoint, lambda _mode: False
     for name, count in (("commit", 12), ("commit", 12), ("commit", 12), ("checkpoint", 0), ("commit", 6), ("commit", 18)):
@@ -242,7 +242,7 @@ def restored(directory: Path) -> list[Image]:
     store = DiskStore(directory, write_after_s=0.001)
     store.apply([nth(each) for each in range(1, 25)])
     store.flush()
-    store._files = files = Watched(directory)
+    store._state_files.files = files = Watched(directory)
     store.restore(iter(chunks), nth(48).log_id)
     files.images.append(image_of(directory))
     store.close()

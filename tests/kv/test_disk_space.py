@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged
-from raft_engine.kv import disk_store
+from raft_engine.kv import layer_writer, state_files
 from raft_engine.kv.commands import Delete, Put, encode_operations
 from raft_engine.kv.database import VACUUM_PAGES, Database
 from raft_engine.kv.disk_store import DiskStore
@@ -30,7 +30,7 @@ KEPT = {b"kept%02d" % number: (bytes([number]) * 900, 1) for number in range(20)
 @pytest.fixture(autouse=True)
 def kind(monkeypatch) -> None:
     """Only the disk here."""
-    monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 0.01)
 
 
 def write(database, changes, vacuum_pages=VACUUM_PAGES):
@@ -75,8 +75,8 @@ def test_lists_do_not_let_the_write_ahead_log_grow_on_a_nearly_full_disk(tmp_pat
             patch.setattr(Database, "_checkpoint", checkpoint_beside_a_list)
             commit(database, *arguments)
 
-    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
-    monkeypatch.setattr(DiskStore, "_free_bytes", lambda _: MIB)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 3600)
+    monkeypatch.setattr(state_files.StateFiles, "free_bytes", lambda _: MIB)
     with closing(DiskStore(tmp_path)) as store:
         monkeypatch.setattr(Database, "write", commit_beside_a_list)
         for key in (b"a", b"b", b"c"):

@@ -25,7 +25,7 @@ from hypothesis import strategies as st
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, NewerFormat, Stopped, StorageFailed
-from raft_engine.kv import database, disk_store, listing
+from raft_engine.kv import database, disk_store, layer_writer, listing
 from raft_engine.kv.commands import Applied, encode_put
 from raft_engine.kv.connections import raise_translated
 from raft_engine.kv.disk_store import DiskStore
@@ -41,7 +41,7 @@ from tests.kv.entries import LEADER, STORES, TERM, Log, contents, digest, entry,
 @pytest.fixture(autouse=True)
 def kind(tmp_path, monkeypatch):
     """Only the disk here. No idle commit writes a layer before it is due."""
-    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 3600)
     STORES.kind, STORES.directory = "disk", tmp_path
     yield
     STORES.close()
@@ -102,7 +102,7 @@ def test_only_what_waits_counts_towards_a_full_layer(open_store):
     store = open_store(write_after_s=3600)
     value = bytes(64 * 1024)
     often = (
-        disk_store.WAITING_BYTES_MAX // len(value) + 2
+        layer_writer.WAITING_BYTES_MAX // len(value) + 2
     )  # were they counted, the last one would wait until some are written
     store.apply([entry(index, encode_put(b"same", value)) for index in range(1, often)])
     for index in range(often, 2 * often):
@@ -334,7 +334,7 @@ def test_an_index_of_the_write_ahead_log_that_cannot_grow_means_a_full_disk(tmp_
 
 def test_a_full_disk_ends_it_and_what_was_written_before_is_there(open_store):
     store = filled(open_store(), 30)
-    store._now.database._writer.execute("PRAGMA max_page_count = 1")
+    store._writer.now.database._writer.execute("PRAGMA max_page_count = 1")
     store.apply([entry(31, encode_put(b"big", bytes(100_000)))])
     with pytest.raises(StorageFailed, match=r"SQLITE_FULL.*state-1.db.*free space"):
         store.flush()
@@ -352,14 +352,14 @@ def test_a_failed_write_is_reported_at_once_although_nothing_more_is_applied(ope
     store = open_store()
     reported: Queue[Exception] = Queue()
     store.watch_failure(reported.put)
-    store._now.database._writer.execute("PRAGMA max_page_count = 1")
+    store._writer.now.database._writer.execute("PRAGMA max_page_count = 1")
     store.apply([entry(1, encode_put(b"big", bytes(100_000)))])
     assert isinstance(reported.get(), StorageFailed)
 
 
 def test_a_caller_that_comes_after_a_failure_gets_the_error_as_well(open_store):
     store = open_store()
-    store._now.database._writer.execute("PRAGMA max_page_count = 1")
+    store._writer.now.database._writer.execute("PRAGMA max_page_count = 1")
     store.apply([entry(1, encode_put(b"big", bytes(100_000)))])
     with pytest.raises(StorageFailed):
         store.flush()
@@ -370,7 +370,7 @@ def test_a_caller_that_comes_after_a_failure_gets_the_error_as_well(open_store):
 
 def test_a_snapshot_that_waits_for_a_failed_write_fails_too(open_store):
     store = open_store(write_after_s=60)
-    store._now.database._writer.execute("PRAGMA max_page_count = 1")
+    store._writer.now.database._writer.execute("PRAGMA max_page_count = 1")
     store.apply([entry(1, encode_put(b"big", bytes(100_000)))])
     with pytest.raises(StorageFailed):
         list(store.snapshot())
@@ -539,13 +539,14 @@ def test_reads_that_wait_for_the_interpreter_do_not_make_a_disk_slow(open_store,
 
 def test_a_thread_that_falls_behind_slows_callers_down_and_stops_them_at_the_bound(open_store, monkeypatch):
     for name, size in (("LAYER_BYTES", 1000), ("SLOWING_BYTES", 2000), ("WAITING_BYTES_MAX", 10_000)):
-        monkeypatch.setattr(disk_store, name, size)
+        monkeypatch.setattr(layer_writer, name, size)
     is_free = threading.Event()
     write = database.Database.write
     monkeypatch.setattr(database.Database, "write", lambda *arguments: is_free.wait() and write(*arguments))
     store = open_store()
     index = 0
-    while not store._is_beyond(disk_store.WAITING_BYTES_MAX):  # until then each call returns, though nothing is written
+    # Until the bound is reached, each call returns, though nothing is written.
+    while not store._writer.is_beyond(layer_writer.WAITING_BYTES_MAX):
         index += 1
         store.apply([entry(index, encode_put(b"%d" % index, bytes(500)))])
     assert store.may_take_long()
@@ -558,14 +559,14 @@ def test_a_thread_that_falls_behind_slows_callers_down_and_stops_them_at_the_bou
 
 
 def test_a_view_does_not_make_a_waiting_caller_wait_for_the_timer(open_store, monkeypatch):
-    is_collecting, collect = threading.Event(), DiskStore._collect
+    is_collecting, collect = threading.Event(), layer_writer.LayerWriter._collect
 
-    def wake_late(store):
+    def wake_late(writer):
         is_collecting.set()
-        store._changed.wait_for(lambda: store._is_urgent or store._is_closed)
-        monkeypatch.setattr(DiskStore, "_collect", collect)
+        writer._changed.wait_for(lambda: writer._is_urgent or writer.is_closed)
+        monkeypatch.setattr(layer_writer.LayerWriter, "_collect", collect)
 
-    monkeypatch.setattr(DiskStore, "_collect", wake_late)
+    monkeypatch.setattr(layer_writer.LayerWriter, "_collect", wake_late)
     log = Log(open_store(write_after_s=3600))
     log.put(b"before")
     assert is_collecting.wait(60)
@@ -579,8 +580,8 @@ def test_a_view_does_not_make_a_waiting_caller_wait_for_the_timer(open_store, mo
 
 
 def test_layers_grow_with_the_store(open_store, monkeypatch):
-    monkeypatch.setattr(disk_store, "KEYS_PER_GROWTH", 1)
-    monkeypatch.setattr(disk_store, "SLOWING_BYTES", 1000)
+    monkeypatch.setattr(layer_writer, "KEYS_PER_GROWTH", 1)
+    monkeypatch.setattr(layer_writer, "SLOWING_BYTES", 1000)
     store = open_store(write_after_s=60)
     store.apply([entry(index, encode_put(b"%d" % index, bytes(200))) for index in range(1, 5)])
     assert store.may_take_long()
@@ -596,8 +597,8 @@ def test_applying_waits_when_too_much_is_not_written_yet(open_store, monkeypatch
     value = bytes(500_000)
     for index in range(1, 80):
         store.apply([entry(index, encode_put(b"%d" % index, value))])
-        largest = max(largest, sum(layer.size_bytes for layer in store._now.layers))
-    assert largest <= disk_store.WAITING_BYTES_MAX + 2 * len(value)
+        largest = max(largest, sum(layer.size_bytes for layer in store._writer.now.layers))
+    assert largest <= layer_writer.WAITING_BYTES_MAX + 2 * len(value)
     assert store.key_count == 79
 
 

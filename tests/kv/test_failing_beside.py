@@ -23,7 +23,7 @@ async def test_it_ends_at_once_though_nothing_more_is_applied(tmp_path):
     await raft.wait(120).leader()
     await raft.client_write(encode_put(b"small", b""))  # a new leader may not have applied its first entry yet
     await asyncio.to_thread(store.flush)
-    store._now.database._writer.execute("PRAGMA max_page_count = 1")
+    store._writer.now.database._writer.execute("PRAGMA max_page_count = 1")
     await raft.client_write(encode_put(b"big", bytes(100_000)))
     await raft.wait_over()
     assert "SQLITE_FULL" in str(raft.fatal)

@@ -12,7 +12,7 @@ import pytest
 
 from raft_engine.common.pacer import Demand
 from raft_engine.errors import Damaged, StorageError, StorageFailed
-from raft_engine.kv import disk_store, file_transfer, reserved_file
+from raft_engine.kv import disk_store, file_transfer, layer_writer, open_views, reserved_file
 from raft_engine.kv.commands import BadCommand, Put
 from raft_engine.kv.database import Pinned
 from raft_engine.kv.digests import MARK_DATA
@@ -152,7 +152,7 @@ def test_a_held_file_keeps_its_state_while_the_store_goes_on(stores, tmp_path, b
 
 
 def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
-    monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MAX", 10_000)
+    monkeypatch.setattr(open_views, "HELD_BACK_BYTES_MAX", 10_000)
     log = stores("sm")
     fill(log, b"a")
     last, expected = log.store.last_applied, digest(log.store)
@@ -168,14 +168,14 @@ def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("free_mib", "is_sent"), [(33, True), (1, False)])
 def test_a_transfer_leaves_the_space_that_the_log_needs(stores, tmp_path, monkeypatch, free_mib, is_sent):
-    monkeypatch.setattr(disk_store, "HELD_BACK_BYTES_MIN", 10_000)
+    monkeypatch.setattr(open_views, "HELD_BACK_BYTES_MIN", 10_000)
     log = stores("sm")
     fill(log, b"a")
     with closing(log.store.hold_file()) as held:
         size = held.size()
         monkeypatch.setattr(Files, "free_bytes", lambda *_: free_mib * 2**20)
         fill(log, b"b" * 8)
-        wait_until(lambda: log.store.view_count == 0 and log.store._now.database.wal.size() == 0)
+        wait_until(lambda: log.store.view_count == 0 and log.store._writer.now.database.wal.size() == 0)
         if is_sent:
             assert len(held.read(0, size)) == size
         else:
@@ -184,8 +184,9 @@ def test_a_transfer_leaves_the_space_that_the_log_needs(stores, tmp_path, monkey
 
 
 def test_another_reader_that_holds_the_write_ahead_log_is_an_alarm(stores, tmp_path, monkeypatch):
-    for name, value in (("ALARM_BYTES", 10_000), ("ALARM_AFTER_S", 0), ("IDLE_S", 0.01)):
-        monkeypatch.setattr(disk_store, name, value)
+    monkeypatch.setattr(disk_store, "ALARM_BYTES", 10_000)
+    monkeypatch.setattr(disk_store, "ALARM_AFTER_S", 0)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 0.01)
     log = stores("sm")
     with closing(log.store.present_view()):
         fill(log, b"a")
@@ -198,12 +199,13 @@ def test_another_reader_that_holds_the_write_ahead_log_is_an_alarm(stores, tmp_p
 
 
 def test_the_end_of_a_long_view_is_no_alarm(stores, monkeypatch):
-    for name, value in (("ALARM_BYTES", 10_000), ("ALARM_AFTER_S", 0), ("IDLE_S", 3600)):
-        monkeypatch.setattr(disk_store, name, value)
+    monkeypatch.setattr(disk_store, "ALARM_BYTES", 10_000)
+    monkeypatch.setattr(disk_store, "ALARM_AFTER_S", 0)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 3600)
     log = stores("sm")
     with closing(older_view(log)):
         fill(log, b"a")
-    assert log.store._now.database.wal.held.size > 10_000
+    assert log.store._writer.now.database.wal.held.size > 10_000
     assert log.store.alarms(1) == ()
 
 
@@ -222,7 +224,7 @@ def test_a_truncated_write_ahead_log_is_closed_once_while_it_is_empty(stores, tm
 
 
 def test_the_write_ahead_log_shrinks_when_the_last_view_closes(stores, tmp_path, monkeypatch):
-    monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 0.01)
     log, wal = stores("sm"), tmp_path / "sm" / "state-1.db-wal"
     view = older_view(log)
     fill(log, b"a")
@@ -418,7 +420,7 @@ def test_a_reserved_file_is_not_sent_after_the_database_was_replaced(stores, sen
     assert log.store.take_reserved_file(mark) is None
 
 
-@pytest.mark.parametrize(("module", "limit"), [(reserved_file, "UNUSED_S"), (disk_store, "HELD_BACK_BYTES_MAX")])
+@pytest.mark.parametrize(("module", "limit"), [(reserved_file, "UNUSED_S"), (open_views, "HELD_BACK_BYTES_MAX")])
 def test_an_unused_reservation_ends_at_a_limit(stores, monkeypatch, module, limit):
     log = stores("sm")
     mark = reserve(log)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from raft_engine.errors import StorageFailed
-from raft_engine.kv import disk_store
+from raft_engine.kv import layer_writer
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.storage import gradual_write
@@ -30,7 +30,7 @@ def kind():
 
 @pytest.fixture
 def store(tmp_path, monkeypatch):
-    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 3600)
     monkeypatch.setattr(gradual_write, "WITHIN_S", 3600)
     with closing(DiskStore(tmp_path / "sm", write_after_s=3600)) as store:
         yield store
@@ -46,7 +46,7 @@ def steps(monkeypatch):
 
 
 def test_a_large_commit_is_written_in_steps_before_its_checkpoint(store, steps, monkeypatch):
-    database, at_checkpoint = store._now.database, []
+    database, at_checkpoint = store._writer.now.database, []
     checkpoint = database._checkpoint
     monkeypatch.setattr(database, "_checkpoint", lambda mode: at_checkpoint.append(len(steps)) or checkpoint(mode))
     store.apply(LARGE)
@@ -63,7 +63,7 @@ def test_a_small_commit_takes_no_steps(store, steps):
 
 def test_a_writer_that_has_fallen_behind_takes_no_steps(store, steps, monkeypatch):
     store.apply(LARGE)
-    monkeypatch.setattr(disk_store, "SLOWING_BYTES", STEP_BYTES)
+    monkeypatch.setattr(layer_writer, "SLOWING_BYTES", STEP_BYTES)
     store.flush()
     assert (steps, store.applied().index) == ([], 10)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.errors import Damaged
-from raft_engine.kv import disk_store
+from raft_engine.kv import disk_store, layer_writer
 from raft_engine.kv.commands import Applied, Check, Condition, ConditionFailed, Delete, Put
 from raft_engine.kv.disk_store import DiskStore
 from tests.kv.entries import Log, contents
@@ -17,7 +17,7 @@ DELETIONS = [Delete(key, Condition(revision=1)) for key in KEYS]
 @pytest.fixture
 def kind(monkeypatch) -> None:
     """Only the disk here. No idle commit writes a layer before it is due."""
-    monkeypatch.setattr(disk_store, "IDLE_S", 3600)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 3600)
 
 
 @pytest.fixture
@@ -69,6 +69,6 @@ def test_after_a_wait_for_the_disk_the_next_entries_are_applied_in_a_thread(log,
 def test_bulk_work_waits_for_the_database_only_if_writers_need_the_room(log, monkeypatch, are_active, is_nearly_full):
     log.operate(*DELETIONS)
     if is_nearly_full:
-        monkeypatch.setattr(disk_store, "SLOWING_BYTES", -disk_store.LAYER_BYTES)
+        monkeypatch.setattr(layer_writer, "SLOWING_BYTES", -layer_writer.LAYER_BYTES)
     log.store.yield_to_writers(3600, are_active=are_active)
     assert log.store.applied().index == (2 if are_active or is_nearly_full else 1)

@@ -13,7 +13,7 @@ import apsw.bestpractice
 import pytest
 
 from raft_engine.errors import Damaged, StorageFailed
-from raft_engine.kv import connections, database, disk_store
+from raft_engine.kv import connections, database, layer_writer
 from raft_engine.kv.commands import Delete, Put
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.file_transfer import check_database
@@ -50,7 +50,7 @@ def holding(store):
 
 def wrong_answers(store, expected):
     """Return the reads that neither fail nor give what is expected."""
-    reads = [(key, store._now.database.get, (key,), expected[key]) for key in KEYS]
+    reads = [(key, store._writer.now.database.get, (key,), expected[key]) for key in KEYS]
     reads += [
         ("keys", store.scan_keys, (b"", b"", 1000), (KEYS, None)),
         ("count", store.count_with_prefix, (b"",), len(KEYS)),
@@ -105,7 +105,7 @@ def test_a_file_that_is_cut_within_a_page_gives_no_wrong_answer_and_is_not_writt
             os.truncate(path, size)
             assert wrong_answers(damaged, expected) == []
             with pytest.raises(Damaged):
-                damaged._now.database.write({b"key": (b"v", 9)}, [], damaged.last_applied, (0, 1))
+                damaged._writer.now.database.write({b"key": (b"v", 9)}, [], damaged.last_applied, (0, 1))
 
 
 @pytest.mark.slow
@@ -153,7 +153,7 @@ def test_no_flipped_bit_of_a_held_frame_gives_a_wrong_answer(log, tmp_path):
         expected = {key: log.store.get(key) for key in KEYS}
         for offset in draw.sample(range(wal.stat().st_size), 30):
             flip(wal, offset)
-            for reader in (log.store._now.database._reader, log.store._now.database.list_reader):
+            for reader in (log.store._writer.now.database._reader, log.store._writer.now.database.list_reader):
                 reader.connection().release_memory()
             count = log.store.known_damage.count
             assert wrong_answers(log.store, expected) == []
@@ -196,7 +196,7 @@ def test_old_frames_over_a_newer_file_refuse_every_start(log, tmp_path):
     with closing(holding(log.store)):
         log.put(KEYS[0], b"a" * 40)
         log.store.flush()
-        first_commit = log.store._now.database.wal.held.size
+        first_commit = log.store._writer.now.database.wal.held.size
         log.put(KEYS[-1], b"b" * 40)
         log.store.flush()
         frames = (tmp_path / "sm" / "state-1.db-wal").read_bytes()
@@ -285,7 +285,7 @@ def test_the_store_and_an_application_that_uses_apsw_leave_each_other_alone(tmp_
         store.restore(store.snapshot(), store.last_applied)
     DiskStore(tmp_path / "sm").close()
     assert check_database(tmp_path / "sm" / "state-2.db", store.last_applied, print) == expected
-    assert (store._now.database.meta.format, apsw.vfs_names()[0]) == (database.FORMAT, "unix")
+    assert (store._writer.now.database.meta.format, apsw.vfs_names()[0]) == (database.FORMAT, "unix")
     assert connections.base_vfs() != "unix"
 
 
@@ -318,7 +318,7 @@ def test_a_moved_data_directory_is_left_to_the_watch_of_the_node(tmp_path):
 
 
 def test_an_idle_store_notices_that_its_file_is_gone(tmp_path, monkeypatch):
-    monkeypatch.setattr(disk_store, "IDLE_S", 0.01)
+    monkeypatch.setattr(layer_writer, "IDLE_S", 0.01)
     with closing(DiskStore(tmp_path / "sm")) as store:
         store.watch_failure((failures := Queue()).put)
         (tmp_path / "sm" / "state-1.db").rename(tmp_path / "moved")

@@ -925,9 +925,9 @@ POINTS = (
     bug(
         "log_is_reset_before_the_new_name_is_durable",
         "test tests/kv/test_file_transfer.py::test_the_name_of_an_installed_file_is_durable_before_the_old_one_goes",
-        "kv.disk_store",
-        "            self._files.rename(path, self._path(number))\n            self._files.fsync_dir(self._directory)\n",
-        "            self._files.rename(path, self._path(number))\n",
+        "kv.state_files",
+        "            self.files.rename(path, self._path(self._number))\n            self.files.fsync_dir(self.directory)\n",
+        "            self.files.rename(path, self._path(self._number))\n",
         "a power failure leaves neither database",
     ),
 )

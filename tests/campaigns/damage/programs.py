@@ -77,7 +77,7 @@ class Program:
 
 def _run(words, log, out, environment, without):
     from raft_engine.commands import program as engine
-    from raft_engine.kv import disk_store
+    from raft_engine.kv import layer_writer
     from raft_engine.storage.directory.data_dir import DataDir
     from raftctl.cli import program as raftctl
     from raftctl.deadline import Deadline
@@ -92,7 +92,7 @@ def _run(words, log, out, environment, without):
     again = Deadline.again
     Deadline.again = lambda deadline, every_s=0: again(deadline, max(every_s, POLL_S))
     DataDir.__init__.__kwdefaults__["segment_bytes"] = SEGMENT_BYTES
-    disk_store.VACUUM_PAGES, disk_store.VACUUM_S = 1, 0
+    layer_writer.VACUUM_PAGES, layer_writer.VACUUM_S = 1, 0
     if without is not None:
         mock.patch(*LAYERS[without]).start()
     code = {"raft-engine": engine, "raftctl": raftctl}[words[0]].run(words[1:])

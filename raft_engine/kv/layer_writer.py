@@ -1,0 +1,468 @@
+"""The thread that writes the layers of the key-value store on disk into its database.
+
+A layer is a dictionary of changes that are not in the database yet (`disk_store.py` has the
+reasons). The thread writes each layer in one transaction, together with its last log id. A layer is
+written every 2 s, or after 6 MiB. An idle store commits an empty layer every second, so that the work
+that follows each commit still runs.
+
+The size of the waiting layers is limited. When the thread falls behind, each `apply` waits for as
+long as the previous batch takes to write, which slows callers down evenly. If 18 MiB are waiting,
+`apply` waits until a layer is written.
+
+A commit passes through the write-ahead log, and so needs free space even if it only deletes keys. On
+a nearly full disk the layers are therefore smaller. The pages that a deletion frees are returned to
+the file system afterwards, in small commits.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+import weakref
+from collections.abc import Callable
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from raft_engine.common.limits import BULK_RESERVE_BYTES
+from raft_engine.errors import Panicked, RaftError, Stopped
+from raft_engine.kv.conversion import Converter
+from raft_engine.kv.database import VACUUM_PAGES, Database
+from raft_engine.kv.disk_view import DiskView, open_view
+from raft_engine.kv.known_damage import KnownDamage
+from raft_engine.kv.open_views import OpenViews
+from raft_engine.kv.read_cache import ReadCache
+from raft_engine.kv.state_files import StateFiles
+from raft_engine.kv.tables import FORMAT, Numbered
+from raft_engine.kv.views import Item
+from raft_engine.storage.disk_calls import DiskCall
+from raft_engine.types.log_id import LogId
+
+T = TypeVar("T")
+
+WRITE_AFTER_S: Final = 2.0
+"""How long changes are collected before they are written. The longer this time, the more changes
+affect the same key or page. With this value, random writes to 10,000 keys cost a quarter of what
+they cost with layers of 0.1 s or 2 MiB.
+"""
+LAYER_BYTES: Final = 6 * 1024 * 1024
+"""A layer of this size is written at once."""
+SLOWING_BYTES: Final = 2 * LAYER_BYTES
+"""At this size of the waiting layers, one layer is being written and another layer is full. The
+writing thread has then fallen behind.
+"""
+WAITING_BYTES_MAX: Final = 3 * LAYER_BYTES
+WAITING_LAYERS_MAX: Final = 16
+KEYS_PER_GROWTH: Final = 250_000
+GROWTH_MAX: Final = 4
+"""The largest factor by which the time and the sizes above are multiplied.
+
+In a large store, nearly every random put changes a page of its own, unless the layer is large too.
+So the factor is the number of keys divided by `KEYS_PER_GROWTH`.
+"""
+SPACE_PER_CHANGE_BYTES: Final = 32 * 1024
+"""The free space that a commit should have for each changed key or moved page. A change rewrites up
+to about four pages, and the last entry of a layer may double the number of changes.
+"""
+CHANGES_MIN: Final = 16
+VACUUM_S: Final = 0.2
+"""How long the writing thread may go on shrinking the file after a layer."""
+IDLE_S: Final = 1.0
+
+logger = logging.getLogger("raft_engine.kv")
+
+
+class Layer:
+    """Changes of consecutive entries that are not in the database yet. Only the newest layer is
+    changed.
+    """
+
+    __slots__ = ("applied", "failure", "items", "jobs", "remembered", "size_bytes", "views", "window")
+
+    def __init__(self) -> None:
+        self.items: dict[bytes, Item | None] = {}
+        """The changed items by key. None means that the key was deleted."""
+        self.remembered: dict[bytes, Numbered] = {}
+        self.size_bytes = 0
+        self.applied: LogId | None = None
+        """The last entry of the layer. It is set when the layer is frozen, like `window`."""
+        self.window = (0, 0)
+        """The store's `window_from` and `window_to` after the entry `applied`."""
+        self.failure: RaftError | None = None
+        """The error that interrupted a batch in this layer. Neither this layer nor a later one is written."""
+        self.views: list[weakref.ref[DiskView]] = []
+        """Views to open after the commit, if they are still referenced."""
+        self.jobs: list[tuple[Callable[[Database], Any], Future[Any]]] = []
+        """Calls to make after the commit and before the views are opened, with their results."""
+
+
+class Contents(msgspec.Struct, frozen=True):
+    """The current layers, database and cache, which are replaced together. `layers` is never empty,
+    and has the newest layer first.
+
+    The cache `read` matches exactly this state of the database. A read that runs during a commit
+    stores its result in the cache of the old state.
+    """
+
+    layers: tuple[Layer, ...]
+    database: Database
+    read: ReadCache
+
+
+class Store(Protocol):
+    """What the writer uses of its store. It sets `changes_max` and `verifies_absence`, and reads the rest."""
+
+    last_applied: LogId
+    window_from: int
+    window_to: int
+    known_damage: KnownDamage
+    changes_max: int
+    verifies_absence: bool
+
+
+class LayerWriter:
+    """Owns the layers of a store, and writes them in a thread, oldest first.
+
+    The store changes the newest layer itself, with `gate` held. It may read the attributes below at
+    any time, and never sets them.
+
+    Args:
+        gate: The store's lock.
+        converter: Converts a database of format 1, one step after each commit.
+
+    Attributes:
+        now: The layers, the database and its cache.
+        durable: The last entry that is in the database.
+        failure: The error that has ended the thread.
+        is_idle: Whether the thread has nothing to write, and must be woken after a change.
+        write_s_per_byte: The writing speed, measured with the last large layer.
+        held_by_others_s: For how long checkpoints have failed although none of the store's own views was open.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        database: Database,
+        *,
+        gate: threading.Lock,
+        state_files: StateFiles,
+        views: OpenViews,
+        converter: Converter | None,
+        write_after_s: float,
+    ) -> None:
+        self._store = store
+        self._gate = gate
+        self._state_files = state_files
+        self._views = views
+        self._converter = converter
+        self._write_after_s = write_after_s
+        self._changed = threading.Condition(gate)
+        """Wakes the thread, and the callers that wait for the thread."""
+        self._on_failure: Callable[[RaftError], None] | None = None
+        self._is_urgent = False
+        self._explained_at = time.monotonic()
+        """When a checkpoint last succeeded, or had one of the store's own views in its way."""
+        self.is_closed = False
+        self.is_idle = False
+        self.write_s_per_byte = 0.0
+        self.held_by_others_s = 0.0
+        self.continue_from(database)
+        self._thread = self._start_thread()
+
+    # --- calls that need no lock ------------------------------------------------------------------
+
+    def is_beyond(self, size_bytes: int) -> bool:
+        """Return whether waiting layers exceed this size or the maximum number."""
+        layers = self.now.layers
+        return self._frozen_bytes + layers[0].size_bytes > self._growth * size_bytes or len(layers) > WAITING_LAYERS_MAX
+
+    def is_full(self, layer: Layer) -> bool:
+        """Return whether the layer should be written at once."""
+        return layer.size_bytes > self._growth * LAYER_BYTES or len(layer.items) >= self._store.changes_max
+
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise Stopped("the key-value store is closed")
+
+    def check_sound(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+
+    # --- calls with the store's lock held ---------------------------------------------------------
+
+    def continue_from(self, database: Database) -> None:
+        """Continue with this database and an empty layer. If the thread had failed, call `restart` next."""
+        self.failure: RaftError | None = None
+        self._frozen_bytes = 0
+        """The size of all layers but the newest."""
+        self.now = Contents((Layer(),), database, ReadCache())
+        self.durable = database.meta.applied
+        self._growth = _growth(database.meta.key_count)
+
+    def freeze(self, applied: LogId) -> None:
+        """End the newest layer with the entry `applied`, and begin a new layer."""
+        layer = self.now.layers[0]
+        layer.applied = applied
+        layer.window = (self._store.window_from, self._store.window_to)
+        self._frozen_bytes += layer.size_bytes
+        self.now = msgspec.structs.replace(self.now, layers=(Layer(), *self.now.layers))
+
+    def wake(self) -> None:
+        """Let the thread look at the layers again."""
+        self._changed.notify_all()
+
+    def after_commit(self, job: Callable[[Database], T]) -> Future[T]:
+        """Let the thread call `job` when it has committed the newest layer."""
+        self.check_open()
+        self.check_sound()
+        result: Future[T] = Future()
+        self.now.layers[0].jobs.append((job, result))
+        return result
+
+    def flush(self) -> None:
+        """Return when everything applied so far is in the database.
+
+        Raises:
+            StorageFailed, Damaged: Writing has failed.
+        """
+        self._is_urgent = True
+        self._changed.notify_all()
+        while not self._is_written() and self.failure is None:
+            self._changed.wait()
+        self.check_sound()
+
+    # --- calls that take the store's lock ---------------------------------------------------------
+
+    def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
+        """Call `on_failure` when the thread fails, or at once if it has failed."""
+        with self._gate:
+            self._on_failure = on_failure
+            failure = self.failure
+        if failure is not None:
+            on_failure(failure)
+
+    def wait_for_room(self, delay_s: float) -> None:
+        """Return when more entries may be applied.
+
+        Args:
+            delay_s: How long to wait for a thread that has fallen behind. At the limit, the wait is longer.
+
+        Raises:
+            StorageFailed, Damaged: Writing has failed.
+        """
+        until = time.monotonic() + delay_s
+        with self._gate:
+            self._changed.notify_all()
+            while self.failure is None and self.is_beyond(SLOWING_BYTES):
+                left_s = until - time.monotonic()
+                if left_s <= 0 and not self.is_beyond(WAITING_BYTES_MAX):
+                    break
+                self._changed.wait(left_s if left_s > 0 else None)
+            self.check_sound()
+
+    def catch_up(self, within_s: float, *, only_if_nearly_full: bool) -> None:
+        """Write the applied entries at once, and wait at most `within_s` for them."""
+        with self._gate:
+            if only_if_nearly_full and not self.is_beyond((LAYER_BYTES + SLOWING_BYTES) // 2):
+                return
+            wanted = self._store.last_applied
+            self._is_urgent = True
+            self._changed.notify_all()
+            self._changed.wait_for(lambda: self.durable >= wanted or self.failure is not None, within_s)
+
+    def restart(self) -> None:
+        """Replace a thread that has failed."""
+        self._thread.join()
+        self._thread = self._start_thread()
+
+    def stop(self) -> None:
+        """Return when the thread has written the remaining layers, or has failed."""
+        with self._gate:
+            self.is_closed = True
+            self._changed.notify_all()
+        self._thread.join()
+
+    def close_database(self) -> None:
+        """Close the database after `stop`, and drop the cache, which must not serve reads any more."""
+        self.now = msgspec.structs.replace(self.now, read=ReadCache())
+        self.now.database.close()
+
+    # --- the thread -------------------------------------------------------------------------------
+
+    def _start_thread(self) -> threading.Thread:
+        thread = threading.Thread(target=self._write_layers, name="kv-writer", daemon=True)
+        thread.start()
+        return thread
+
+    def _write_layers(self) -> None:
+        """Write the oldest layer, until the store is closed and no layer is left."""
+        try:
+            while (layer := self._next_layer()) is not None:
+                with DiskCall(self._state_files.directory):
+                    self._commit(layer)
+        except RaftError as error:
+            self._fail(error)
+        except Exception as error:  # noqa: BLE001 (raised by the next `apply`)
+            self._fail(Panicked(f"writing the state machine: {type(error).__name__}: {error}"))
+        finally:
+            if self._converter is not None:
+                self._converter.cancel()
+
+    def _next_layer(self) -> Layer | None:
+        """Return the oldest layer when it is due, or None if the store is closed and everything is
+        written.
+        """
+        with self._gate:
+            while True:
+                if len(self.now.layers) > 1:
+                    return self.now.layers[-1]
+                if self._is_written():
+                    self._changed.notify_all()
+                    if self.is_closed:
+                        return None
+                    self._wait_idle()
+                else:
+                    self._collect()
+                    if len(self.now.layers) == 1:
+                        self._is_urgent = False
+                        self.freeze(self._store.last_applied)
+
+    def _is_written(self) -> bool:
+        return len(self.now.layers) == 1 and self._store.last_applied == self.durable
+
+    def _wait_idle(self) -> None:
+        """Wait for changes, or until it is time to commit an empty layer."""
+        self.is_idle = True
+        is_woken = self._changed.wait(IDLE_S)
+        self.is_idle = False
+        if not (is_woken or self.is_closed):
+            self.freeze(self._store.last_applied)
+
+    def _collect(self) -> None:
+        """Wait until enough changes are collected. A large store waits longer, as long as many
+        changes arrive.
+        """
+        begun = time.monotonic()
+        layer = self.now.layers[0]
+        periods = 1
+        while len(self.now.layers) == 1 and not (self._is_urgent or self.is_closed):
+            if self.is_full(layer):
+                return
+            left = begun + periods * self._write_after_s - time.monotonic()
+            if left > 0:
+                self._changed.wait(left)
+            elif periods < self._growth and layer.size_bytes > periods * LAYER_BYTES // 2:
+                periods += 1
+            else:
+                return
+
+    def _commit(self, layer: Layer) -> None:
+        """Write a layer, and do all the work that waits for its commit."""
+        database = self.now.database
+        applied = layer.applied
+        assert applied is not None, "only frozen layers are written"
+        if layer.failure is not None:
+            raise layer.failure
+        begun = time.monotonic()
+        free_pages = database.free_pages
+        if self._state_files.is_parent_in_place():  # the loss of a whole data directory has its own error and advice
+            database.check_in_place()
+            self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
+        vacuum_pages = min(VACUUM_PAGES, self._store.changes_max - CHANGES_MIN)
+        self._write_and_checkpoint(database, layer, applied, vacuum_pages)
+        is_disk_nearly_full = self._store.changes_max * SPACE_PER_CHANGE_BYTES < BULK_RESERVE_BYTES
+        self._views.limit(database, is_disk_nearly_full=is_disk_nearly_full)
+        for job, result in layer.jobs:
+            result.set_result(job(database))
+        for reference in layer.views:
+            open_view(reference, database)
+        if self._converter is not None:
+            converted = self._converter.step(database, layer.items)
+            if converted is not None:
+                self._continue_converted(converted)
+        if layer.size_bytes > LAYER_BYTES // 2:
+            self.write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
+        # While a deletion goes on, the pages that a vacuum would move may be the next to be freed.
+        if vacuum_pages and database.free_pages <= free_pages and not layer.views:
+            self._vacuum(database, applied, layer.window, vacuum_pages)
+        self._drop_written(layer, applied, database)
+
+    def _drop_written(self, layer: Layer, applied: LogId, database: Database) -> None:
+        """Remove the oldest layer, whose changes are in the database now."""
+        with self._gate:
+            self.durable = applied
+            self._growth = _growth(database.meta.key_count)
+            self._frozen_bytes -= layer.size_bytes
+            read = ReadCache() if layer.items else self.now.read
+            self.now = msgspec.structs.replace(self.now, layers=self.now.layers[:-1], read=read)
+            self._changed.notify_all()
+
+    def _write_and_checkpoint(self, database: Database, layer: Layer, applied: LogId, vacuum_pages: int) -> None:
+        begun = time.monotonic()
+        has_views = bool(self._views.listed())
+        if layer.items or layer.remembered or applied != self.durable:
+            database.write(
+                layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages, self._must_hurry
+            )
+        elif database.wal.size() and not has_views:
+            database.shrink()
+        if has_views or not database.wal.held.size:
+            self._explained_at = time.monotonic()
+        self.held_by_others_s = begun - self._explained_at
+
+    def _must_hurry(self) -> bool:
+        """Return whether a pause of the thread would delay a stop or the applying of entries."""
+        return self.is_closed or self.is_beyond(SLOWING_BYTES)
+
+    def _vacuum(self, database: Database, applied: LogId, window: tuple[int, int], pages: int) -> None:
+        """Shrink the file by empty commits of `pages` pages each, unless the next layer or a reader is in the way."""
+        until = time.monotonic() + VACUUM_S
+        while database.free_pages and not database.wal.held.size and time.monotonic() < until:
+            if self.is_closed or self.is_full(self.now.layers[0]) or len(self.now.layers) > 2:
+                return
+            database.write({}, [], applied, window, pages)
+
+    def _continue_converted(self, path: Path) -> None:
+        """Continue with a file that has the same state, unless a snapshot is being installed."""
+        if not self._state_files.replacing.acquire(blocking=False):
+            self._state_files.remove(path)
+            return
+        try:
+            database = self._state_files.put_in_place(path)
+            with self._gate:
+                replaced = self.now
+                self.now = msgspec.structs.replace(replaced, database=database)
+                self._store.verifies_absence = True
+            self._state_files.discard(replaced.database)
+        finally:
+            self._state_files.replacing.release()
+        logger.info("the database is converted to format %d, which has a checksum on every page", FORMAT)
+
+    def _fail(self, error: RaftError) -> None:
+        logger.critical("the state machine can no longer be written: %s", error)
+        self._store.known_damage.record_error(error)
+        with self._gate:
+            self.failure = error
+            on_failure = self._on_failure
+            self._changed.notify_all()
+            views = [reference() for layer in self.now.layers for reference in layer.views]
+            waiting = [result for layer in self.now.layers for _, result in layer.jobs if not result.done()]
+        for result in waiting:
+            result.set_exception(error)
+        for view in views:
+            if view is not None:
+                view.fail(error)
+        if on_failure is not None:
+            on_failure(error)
+
+
+def _growth(key_count: int) -> int:
+    return min(max(1, round(key_count / KEYS_PER_GROWTH)), GROWTH_MAX)
+
+
+def changes_that_fit(free_bytes: int) -> int:
+    """Return how many keys one commit should change at most, with this much free space."""
+    return max(CHANGES_MIN, free_bytes // SPACE_PER_CHANGE_BYTES)

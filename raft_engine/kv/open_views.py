@@ -1,0 +1,92 @@
+"""Keeps the open views of the key-value store on disk from filling that disk.
+
+While a view is open, later commits stay in the write-ahead log. When that log grows large, transfers
+continue from a copy. When the disk is about to be full, the views are cancelled.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import weakref
+from typing import Final
+
+from raft_engine.common.limits import BULK_RESERVE_BYTES
+from raft_engine.kv.database import Database
+from raft_engine.kv.disk_view import DiskView
+from raft_engine.kv.file_transfer import HeldDatabase
+from raft_engine.kv.reserved_file import ReservedFile
+from raft_engine.kv.state_files import StateFiles
+
+HELD_BACK_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Open views keep commits in the write-ahead log. When that log reaches this size, the views should
+be released. On a disk with little space, the limit is lower.
+"""
+HELD_BACK_BYTES_MIN: Final = 4 * 1024 * 1024
+"""The write-ahead log may reach this size on any disk, however little space is free."""
+
+logger = logging.getLogger("raft_engine.kv")
+
+
+class OpenViews:
+    """The views and held files of a store. They are referenced weakly, so an abandoned view closes itself.
+
+    Args:
+        gate: The store's lock. `add` and `add_held_file` are called with it held.
+    """
+
+    def __init__(self, gate: threading.Lock, state_files: StateFiles, reserved_file: ReservedFile) -> None:
+        self._gate = gate
+        self._state_files = state_files
+        self._reserved_file = reserved_file
+        self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
+        self._held: list[weakref.ref[HeldDatabase]] = []
+
+    def add(self, view: DiskView) -> None:
+        self._views = weakref.WeakSet([*self._views, view])  # a new set, because `count` takes no lock
+
+    def add_held_file(self, held: HeldDatabase) -> None:
+        alive = [reference for reference in self._held if reference() is not None]
+        self._held = [*alive, weakref.ref(held)]
+
+    def count(self) -> int:
+        return sum(view.is_open for view in self._views)
+
+    def listed(self) -> list[DiskView]:
+        """Return the views that are open. This method takes the store's lock."""
+        with self._gate:
+            return [view for view in self._views if view.is_open]
+
+    def hold_too_much(self, database: Database) -> bool:
+        """Return whether the readers of views should continue from a copy."""
+        allowed = max((self._state_files.free_bytes() - BULK_RESERVE_BYTES) // 4, HELD_BACK_BYTES_MIN)
+        return database.wal.held.size > min(allowed, HELD_BACK_BYTES_MAX)
+
+    def limit(self, database: Database, *, is_disk_nearly_full: bool) -> None:
+        """Release views before the write-ahead log, or the checkpoint that follows, fills the disk.
+
+        The writing thread calls this method after each commit.
+        """
+        self._reserved_file.expire()
+        held_bytes = database.wal.held.size
+        if not held_bytes:
+            if is_disk_nearly_full and database.wal.size():
+                with database.list_reader.lock:  # a list that holds no frame still prevents the truncation
+                    database.shrink()
+            return
+        free_bytes = self._state_files.free_bytes()
+        if free_bytes < held_bytes + BULK_RESERVE_BYTES:
+            if held_bytes > HELD_BACK_BYTES_MIN:
+                self._revoke_all(held_bytes, free_bytes)
+            with database.list_reader.lock:  # a series of lists, as in a deletion, holds frames too
+                database.shrink()
+        elif self._held and self.hold_too_much(database):
+            self._reserved_file.release()
+            for held in filter(None, [reference() for reference in self._held]):
+                held.let_go()
+
+    def _revoke_all(self, held_bytes: int, free_bytes: int) -> None:
+        why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free_bytes >> 20} MiB free"
+        for view in self.listed():
+            logger.warning("a backup, digest or transfer is cancelled to free disk space: %s", why)
+            view.revoke(why)
