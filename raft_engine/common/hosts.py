@@ -1,7 +1,8 @@
-"""Host names as users write them: also as URLs, and with non-ASCII letters."""
+"""Host names as users write them, also as URLs and with non-ASCII letters, and which of them mean this machine."""
 
 from __future__ import annotations
 
+import ipaddress
 import re
 import unicodedata
 from typing import Final
@@ -15,6 +16,18 @@ _NAME_CHARACTERS_MAX: Final = 220
 def is_domain(text: str) -> bool:
     """Return whether `text` can be the domain of nodes."""
     return len(text) <= _NAME_CHARACTERS_MAX and all(_LABEL.fullmatch(label) for label in text.lower().split("."))
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether `host` is certain to mean this machine. The host is in lower case, without brackets or a port.
+
+    Tokens may be sent to such a host without encryption. So no name that DNS might resolve counts, such as
+    `localhost.example`, and no spelling that resolvers read differently, such as `127.1`.
+    """
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def host_named(text: str) -> str:

@@ -160,14 +160,6 @@ def is_address(host: str) -> bool:
     return True
 
 
-def is_loopback(host: str) -> bool:
-    """Return whether `host` is reachable only from this machine."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
 def hash_token(token: str) -> str:
     """Return a token in the form used in a token file."""
     return DIGEST_PREFIX + hashlib.sha256(token.encode()).hexdigest()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 from urllib.parse import quote
 
-from raft_engine.management.access import is_loopback
+from raft_engine.common.hosts import is_loopback
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import PLAIN_HEADERS, Receive, Scope, Send, problem_reply, send_reply

@@ -20,6 +20,7 @@ import msgspec
 from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
 from raft_engine.common.file_stamp import stamp_of
+from raft_engine.common.hosts import is_loopback
 from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
 from raft_engine.errors import (
@@ -33,7 +34,6 @@ from raft_engine.errors import (
     SessionExpired,
     TransportError,
 )
-from raft_engine.management.access import is_loopback
 from raft_engine.recipes.batches import Batches, SenderInterruptedError
 from raft_engine.recipes.calls import PLAIN_VERSION, NoSuchCall, NotYetSupported
 from raft_engine.recipes.connections import BlockingPool, NoResponseError, NotSentError, Response

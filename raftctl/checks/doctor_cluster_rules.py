@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from raft_engine.common.hosts import is_loopback
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
 from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
@@ -28,8 +28,6 @@ from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
 from raftctl.cluster.states import Role
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import by_count, counted, human_ms, listed, node_list
-
-_LOOPBACK: Final = re.compile(r"localhost|127\..*|::1")
 
 
 def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -229,7 +227,7 @@ def _no_longer_members(urls: Sequence[str]) -> str:
 
 def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
     places = {endpoint: host_and_port(endpoint) for endpoint in facts.endpoints if endpoint.lower().startswith("http://")}
-    far = [endpoint for endpoint, place in places.items() if place is not None and not _LOOPBACK.fullmatch(place[0])]
+    far = [endpoint for endpoint, place in places.items() if place is not None and not is_loopback(place[0])]
     if far:
         evidence = f"traffic to {listed(far)} is not encrypted, so tokens and data can be read and changed in transit"
         severity = Severity.INFO

@@ -28,10 +28,6 @@ def host_of_member(observed: Observation, node: int) -> str:
     return host_of(observed, report) if report is not None else ""
 
 
-def is_loopback(host: str) -> bool:
-    return host in {"localhost", "::1"} or re.fullmatch(r"127\.[0-9.]+", host) is not None
-
-
 def parse_node(typed: str, observe: Callable[[], Observation]) -> int:
     """Return the id of a node that was typed as an id or a host. `observe` is called only for a host.
 

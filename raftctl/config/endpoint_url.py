@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import Final
 
-from raft_engine.common.hosts import host_named
+from raft_engine.common.hosts import host_named, is_loopback
 from raftctl.errors import CtlError, usage
 
 MANAGEMENT_PORT: Final = 9101
@@ -96,9 +96,10 @@ def _as_sent(url: str) -> str:
         return url
 
 
-def is_loopback(url: str) -> bool:
-    """Return whether a URL has a loopback host, which means a different machine wherever the URL is used."""
-    return re.search(r"://(?:127\.|localhost\b|\[::1\])", url) is not None
+def has_loopback_host(url: str) -> bool:
+    """Return whether a URL of any scheme has a loopback host, which means a different machine wherever the URL is used."""
+    place = host_and_port("http://" + url.partition("://")[2])
+    return place is not None and is_loopback(place[0])
 
 
 def host_and_port(url: str) -> tuple[str, int] | None:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import tomlkit
 
+from raft_engine.common.hosts import is_loopback
 from raft_engine.common.installer.settings import TUNING, parse_settings, with_settings
 from raft_engine.common.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
 from raft_engine.common.text import read_text
@@ -63,7 +64,7 @@ class Machine(NamedTuple):
 
     @property
     def is_local(self) -> bool:
-        return self.host == "localhost" or (_is_address(self.host) and self.host.startswith(("127.", "[::1]")))
+        return is_loopback(self.host.strip("[]"))
 
 
 def parse_machine(text: str) -> Machine:

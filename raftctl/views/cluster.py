@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from raft_engine.common.hosts import is_loopback
 from raft_engine.common.run_record import RunSummary
 from raftctl.advice import Advice, Command, Labelled
 from raftctl.checks.advice import workable
@@ -13,7 +14,7 @@ from raftctl.checks.limits import tolerates
 from raftctl.checks.runs import command_of, is_planned, run_line
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import LogId, NodeStatus, Replication
-from raftctl.cluster.node_hosts import host_of, is_loopback
+from raftctl.cluster.node_hosts import host_of
 from raftctl.cluster.observation import Absence, NodeReport, Observation, Quorum
 from raftctl.cluster.states import Flow
 from raftctl.cluster.wording import replication_state

@@ -493,8 +493,8 @@ def test_what_a_node_says_is_no_part_of_a_command_that_is_to_be_copied():
 
 
 def test_plain_http_to_another_machine_is_found():
-    rules = {one.rule for one in examine(facts(endpoints=("http://10.0.0.1:9101",))).found}
-    assert "plaintext" in rules
+    for far in ("http://10.0.0.1:9101", "http://127.example:9101", "http://localhost.example:9101"):
+        assert "plaintext" in {one.rule for one in examine(facts(endpoints=(far,))).found}
     for near in ("http://127.0.0.1:1", "http://localhost:1", "http://[::1]:1", "https://10.0.0.1:9101"):
         assert "plaintext" not in {one.rule for one in examine(facts(endpoints=(near,))).found}
 

@@ -21,7 +21,7 @@ from raftctl.checks.etcd.versions import version_of
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import NodeStatus
-from raftctl.config.endpoint_url import is_loopback
+from raftctl.config.endpoint_url import has_loopback_host
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.text import human_bytes, human_ms, human_seconds, listed, node_list, printable
 
@@ -144,7 +144,7 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence += f", but its manifest has {wanted}, so the other members cannot reach it"
             yield Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
         elif not peer.is_open:
-            is_wrong = is_loopback(peer.url) and not is_loopback(status.advertised.management)
+            is_wrong = has_loopback_host(peer.url) and not has_loopback_host(status.advertised.management)
             evidence += ", which no other machine can reach" if is_wrong else ", which accepts no connection from here"
             fix = fix if is_wrong else fix.under("unless a firewall is the cause")
             yield Diagnosis(Severity.WARN if is_wrong else Severity.INFO, printable(evidence), fix, node=status.node_id)

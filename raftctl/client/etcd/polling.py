@@ -25,7 +25,7 @@ from raftctl.client.parallel import ask_each
 from raftctl.cluster import models
 from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.cluster.observation import NodeError, NodeReport, Observation
-from raftctl.config.endpoint_url import host_and_port, is_loopback
+from raftctl.config.endpoint_url import has_loopback_host, host_and_port
 from raftctl.errors import CtlError
 
 _REPORTED: Final = (
@@ -159,7 +159,7 @@ class Poller:
         URLs come last.
         """
         answered = self.urls.get(self.numbers.get(member.id, 0))
-        return tuple(sorted(member.client_urls, key=lambda url: (url != answered, is_loopback(url))))
+        return tuple(sorted(member.client_urls, key=lambda url: (url != answered, has_loopback_host(url))))
 
     def status_at(self, url: str, within_s: float) -> Status:
         """Return the status of whichever member answers at a URL, and record the answer for unfinished restores."""
