@@ -123,7 +123,10 @@ def _addresses(host: str, port: int, wanted: socket.AddressFamily) -> list[Resol
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Skips the kept connections that a server has closed while the event loop was busy or not running."""
+    """Skips the kept connections that a server has closed while the event loop was busy or not running.
+
+    aiohttp has no public hook that sees a kept connection before it is used, so pyproject.toml bounds its version.
+    """
 
     def __init__(self, tls: ssl.SSLContext) -> None:
         super().__init__(ssl=tls, limit=0, keepalive_timeout=KEEP_ALIVE_S, resolver=_Resolver(), use_dns_cache=False)
