@@ -61,11 +61,19 @@ class WriteForwarder(ABC):
     A subclass decides where a write's result comes from, and which refusals are worth another attempt.
     """
 
-    def __init__(self, raft: Raft, cluster: Callable[[], tuple[str, str]], tls: NodeTls) -> None:
-        """Create the forwarder. `cluster` returns the name and id of the cluster."""
+    def __init__(
+        self, raft: Raft, cluster: Callable[[], tuple[str, str]], tls: NodeTls, no_leader: Callable[[str], RaftError]
+    ) -> None:
+        """Create the forwarder.
+
+        Args:
+            cluster: Returns the name and id of the cluster.
+            no_leader: Returns the error, with a given detail, for a write that found no leader.
+        """
         self.raft = raft
         self._cluster = cluster
         self._tls = tls
+        self._no_leader = no_leader
         self._connection: ForwardingConnection | None = None
         self._watch: asyncio.TimerHandle | None = None
 
@@ -80,10 +88,6 @@ class WriteForwarder(ABC):
     @abstractmethod
     async def _is_final(self, error: RaftError) -> bool:
         """Return whether the caller gets this refusal at once, instead of another attempt."""
-
-    @abstractmethod
-    def _no_leader(self, detail: str) -> RaftError:
-        """Return the error for a write that found no leader."""
 
     def close(self) -> None:
         if self._watch is not None:

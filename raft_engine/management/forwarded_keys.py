@@ -47,7 +47,7 @@ class KeyForwarder(WriteForwarder):
     """Forwards the writes of one engine's store."""
 
     def __init__(self, raft: Raft, store: KeyValueStore, cluster: Callable[[], tuple[str, str]], tls: NodeTls) -> None:
-        super().__init__(raft, cluster, tls)
+        super().__init__(raft, cluster, tls, no_leader=self._redirection)
         self._store = store
 
     @property
@@ -93,8 +93,8 @@ class KeyForwarder(WriteForwarder):
         """Wait only for a leader. Whatever a leader refuses, it would refuse to its own clients too."""
         return isinstance(error, ForwardingRefusedError | Overloaded | QuorumNotEnough | Stopped)
 
-    def _no_leader(self, detail: str) -> RaftError:
-        """If a leader is known but takes nothing from this node, send the client there."""
+    def _redirection(self, detail: str) -> RaftError:
+        """Return the error for a write that found no leader. If one is known but takes nothing, send the client there."""
         code = RefusalCode.NOT_LEADER if self.has_other_leader else RefusalCode.NO_LEADER
         return ForwardToLeader(Refusal(code, detail))
 

@@ -34,15 +34,11 @@ class Forwarder(WriteForwarder):
         no_leader: Callable[[str], RaftError],
         is_being_admitted: Callable[[], Awaitable[bool]],
     ) -> None:
-        super().__init__(raft, cluster, tls)
+        super().__init__(raft, cluster, tls, no_leader)
         self.results = results
         self.is_closed = is_closed
-        self.no_leader = no_leader
         self.is_being_admitted = is_being_admitted
         self._announcing: asyncio.TimerHandle | None = None
-
-    def _no_leader(self, detail: str) -> RaftError:
-        return self.no_leader(detail)
 
     async def _is_final(self, error: RaftError, deadline: float | None = None) -> bool:
         """Return whether another attempt would fail too, until an operator acts."""
