@@ -10,7 +10,7 @@ import shutil
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raft_engine.common.installer.machine import ETC, ROOT, UNITS, Changes, InstallError, Request, link, run, text_of
 from raft_engine.common.installer.settings import Settings
@@ -19,6 +19,7 @@ from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_UNIT, SERVIC
 
 _STATE: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
 _DROP_IN: Final = UNITS / f"{SERVICE_UNIT}.d/data.conf"
+_IDENTITY: Final = "identity.json"
 _INCOMING: Final = ".incoming"
 _SPACE_BYTES: Final = 200_000_000
 """The size to which the log of a small node grows."""
@@ -33,10 +34,19 @@ def check_node(request: Request, cluster: object, node: object, where: Path) -> 
         )
 
 
+def identity_in(directory: Path) -> dict[str, Any]:
+    """Return the fields of a directory's identity. There are none if the file is missing or damaged."""
+    try:
+        identity = json.loads(text_of(directory / _IDENTITY))["identity"]
+    except (ValueError, LookupError, TypeError):
+        return {}
+    return identity if isinstance(identity, dict) else {}
+
+
 def _has_data(request: Request, directory: Path) -> bool:
     """Return whether the node in a directory has been part of a cluster. With a damaged identity, it may have been."""
-    with suppress(ValueError, LookupError, TypeError):
-        identity = json.loads(text_of(directory / "identity.json"))["identity"]
+    identity = identity_in(directory)
+    with suppress(KeyError):
         check_node(request, identity["cluster"], identity["node_id"], directory)
         return bool(identity["log_created"] or identity["birth"] == "started")
     return any(directory.glob("log/*"))
@@ -44,8 +54,8 @@ def _has_data(request: Request, directory: Path) -> bool:
 
 def boot_count_in(directory: Path) -> int:
     """Return how often a node has opened a directory, or 0 if that is unknown."""
-    with suppress(ValueError, LookupError, TypeError):
-        return int(json.loads(text_of(directory / "identity.json"))["identity"]["boot_count"])
+    with suppress(ValueError, TypeError):
+        return int(identity_in(directory).get("boot_count", 0))
     return 0
 
 
@@ -72,7 +82,7 @@ def is_copy(directory: Path, *, of: Path) -> bool:
 
     if _is_same(directory, of):
         return True
-    return text_of(directory / "identity.json") == text_of(of / "identity.json") and sizes(of) == sizes(directory)
+    return text_of(directory / _IDENTITY) == text_of(of / _IDENTITY) and sizes(of) == sizes(directory)
 
 
 def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> None:

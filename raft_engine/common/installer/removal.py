@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from functools import partial
 
 from raft_engine.common.installer.credentials import credentials_in
-from raft_engine.common.installer.data import directory_of
+from raft_engine.common.installer.data import directory_of, identity_in
 from raft_engine.common.installer.machine import ETC, Changes, InstallError, Report, Request, property_of, run, text_of
 from raft_engine.common.installer.record import load_record
 from raft_engine.common.installer.service import Service
@@ -49,8 +48,8 @@ def _has_node(request: Request, settings: Settings) -> bool:
     """
     if str(settings.get("cluster")).lower() != request.cluster.lower() or str(settings.get("node_id")) != str(request.node):
         return False
-    with suppress(ValueError, LookupError, TypeError):
-        if cluster_id := json.loads(text_of(directory_of(settings) / "identity.json"))["identity"]["cluster_id"]:
+    with suppress(ValueError):  # data_dir is no path
+        if cluster_id := identity_in(directory_of(settings)).get("cluster_id"):
             return cluster_id in request.cluster_ids
     trusted = credentials_in(text_of(ETC / str(settings.get("tls.ca"))))
     return bool(trusted & credentials_in(request.files["ca.crt"]))
