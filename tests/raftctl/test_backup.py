@@ -275,30 +275,42 @@ def test_a_node_on_the_same_disk_never_waits_for_much(tmp_path, monkeypatch):
     part.close()
 
 
-def test_the_space_of_a_deleted_backup_is_freed_in_steps_unless_it_is_still_in_use(tmp_path, monkeypatch):
-    pauses = []
-    monkeypatch.setattr(backup_target.time, "sleep", pauses.append)
+@pytest.fixture
+def old(tmp_path: Path) -> Path:
+    """A backup that is too large to be freed in one step."""
+    path = tmp_path / "old"
+    with path.open("wb") as file:
+        file.truncate(3 * FREED_BYTES + 1)
+    return path
 
-    def old() -> Path:
-        path = tmp_path / "old"
-        with path.open("wb") as file:
-            file.truncate(3 * FREED_BYTES + 1)
-        return path
 
-    path = old()
-    (tmp_path / "kept").hardlink_to(path)
-    backup_target.delete(path)
+def test_the_space_of_a_deleted_backup_is_freed_in_steps(old, monkeypatch):
+    opened = []
+    sizes = []
+
+    def grant_lease(descriptor, *_):
+        """Stand in for the kernel, because not every file system has leases."""
+        opened.append(descriptor)
+
+    monkeypatch.setattr(backup_target.fcntl, "fcntl", grant_lease)
+    monkeypatch.setattr(backup_target.time, "sleep", lambda _: sizes.append(os.fstat(opened[0]).st_size))
+    backup_target.delete(old)
+    assert sizes == [3 * FREED_BYTES, 2 * FREED_BYTES, FREED_BYTES]
+    assert not old.exists()
+
+
+def test_a_deleted_backup_stays_whole_under_its_other_name(old, tmp_path):
+    (tmp_path / "kept").hardlink_to(old)
+    backup_target.delete(old)
     assert (tmp_path / "kept").stat().st_size == 3 * FREED_BYTES + 1
+    assert not old.exists()
 
-    path = old()
-    with path.open("rb") as uploading:
-        backup_target.delete(path)
-        assert uploading.seek(0, 2) == 3 * FREED_BYTES + 1
 
-    assert pauses == []
-    backup_target.delete(old())
-    assert len(pauses) in {0, 3}  # 0: a file system without leases
-    assert not path.exists()
+def test_a_deleted_backup_stays_whole_for_its_reader(old):
+    with old.open("rb") as uploading:
+        backup_target.delete(old)
+        assert uploading.seek(0, os.SEEK_END) == 3 * FREED_BYTES + 1
+    assert not old.exists()
 
 
 def test_a_link_stays_and_leads_to_the_new_backup(tmp_path):
