@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-import inspect
 import re
+from pathlib import Path
 
 import pytest
 
 from raftctl.advice import Command
-from raftctl.command_table import COMMANDS, Listed, repeated_options, works_on_etcd
+from raftctl.command_table import COMMANDS, Listed, reaches_cluster, repeated_options, works_on_etcd
 from raftctl.commands.invocation import Invocation
 from raftctl.config.settings import Flags
+from raftctl.local_cluster import Sandbox
 from raftctl.session import Session
-from tests.raftctl.declared import LEAVES, command, is_flag, is_node, option_name, parameters
+from tests.ports import free_sandbox_port
+from tests.raftctl.backups import backup_of
+from tests.raftctl.declared import LEAVES, is_flag, is_node, option_name, parameters
+from tests.raftctl.fake_cluster import url
+from tests.raftctl.maintenance_cluster import OperationsCluster
 from tests.raftctl.wrong_values import line_of
 
 pytestmark = pytest.mark.usefixtures("cluster", "clock")
+CLUSTER = OperationsCluster
 UNSUPPORTED = {
     "etcd elect --pre-vote": 5,
     "etcd trigger elect --pre-vote": 5,
@@ -30,6 +36,7 @@ UNSUPPORTED = {
     **{f"raft backup restore --{name}": 2 for name in ("from-survivor", "driver", "etcdutl", "bump-revision")},
 }
 """The exit code of each option that an engine does not have."""
+RUNBOOK = Path(__file__).parents[2] / "examples/runbooks/patch-night.toml"
 OF_ETCD = [path for path in LEAVES if Listed.ON_ETCD in {COMMANDS[path].listed, COMMANDS[path.split()[0]].listed}]
 OF_RAFT = [path for path in LEAVES if path not in OF_ETCD]
 
@@ -113,15 +120,44 @@ def test_a_hint_repeats_the_options_that_its_command_needs(raftctl, hint, expect
     assert str(Session(Flags(context="demo", cert="my.crt")).output.aim(hint)) == f"raftctl {expected}"
 
 
-def test_a_command_that_may_use_its_context_keeps_it_in_hints():
-    """Read the source of each local command, and of the functions to which it passes its session."""
+@pytest.fixture
+def local_arguments(raftctl, tmp_path, monkeypatch):
+    """Arguments with which a local command succeeds, where those of its example would not."""
+    monkeypatch.chdir(tmp_path)
+    Path("saved").write_bytes(backup_of({b"k": b"v"}))
+    Path("token").write_text("secret\n", "utf-8")
+    Sandbox.create(tmp_path / "dev", 3, free_sandbox_port())
+    raftctl("context export --token-file token --to access")
+    raftctl("cert ca --domain demo")
+    raftctl("cert client ann --role read")
+    raftctl("token create admin bob")
+    run = raftctl("drain 2 --yes -o json").data["run"]
+    return {
+        "backup list": "saved",
+        "backup get": "saved k",
+        "runs show": run,
+        "runs export": f"{run} --to run.jsonl",
+        "runbook show": str(RUNBOOK),
+        "runbook validate": str(RUNBOOK),
+        "cluster new": "shop 127.0.0.1 --dir shop",
+        "context add": f"other -e {url(1)}",
+        "context export": "--token-file token",
+        "context import": "access --name other",
+        "cert ca": "--renew",
+        "cert node": "1=127.0.0.1",
+        "cert renew": "ann",
+        "token revoke": "ann",
+    }
 
-    def source(function, depth=3):
-        text = inspect.getsource(function)
-        called = map(function.__globals__.get, re.findall(r"(?<!def )\b(\w+)\(session\b", text) if depth else ())
-        return text + "".join(source(one, depth - 1) for one in called if inspect.isfunction(one))
 
-    uses = re.compile(r"session\.(observe|client\b|engine\b|etcd|settings\b(?!\.output))")
-    without = [path for path in LEAVES if not repeated_options(path, {"c": "demo"})]
-    found = {path for path in without if uses.search(source(command(path).callback.raftctl_function))}
-    assert found == {"dev up", "context add", "context list"}  # their target does not depend on -c
+@pytest.mark.slow
+def test_a_local_command_whose_result_depends_on_the_context_keeps_it_in_hints(raftctl, local_arguments):
+    def depends_on_context(path):
+        line = f"{path} {local_arguments.get(path, COMMANDS[path].example)} --dry-run -o json"
+        known = raftctl(f"{line} -c demo")
+        unknown = raftctl(f"{line} -c unknown", code=None)
+        return unknown.code != 0 or unknown.data != known.data
+
+    dependent = [path for path in LEAVES if not reaches_cluster(path) and depends_on_context(path)]
+    dropping = {path for path in dependent if not repeated_options(path, {"c": "demo"})}
+    assert dropping == {"dev up", "context add", "context list"}  # their target does not depend on -c
