@@ -92,6 +92,7 @@ class Entry(NamedTuple):
         is_local: The command, or every command of the group, needs no endpoint and no credential from the
             command line, whatever its options are. Advice then does not repeat them.
         uses_context: A local command, or those of the group, reads the context. Advice repeats only `-c`.
+        has_own_nodes: The group works on nodes that it starts itself, so its help ignores the context's engine.
         explains: `raftctl explain` offers the command.
         changes: The command may change the cluster or a file, so its plans and results have `data.changed`.
         needs: The rules that would refuse the command.
@@ -107,6 +108,7 @@ class Entry(NamedTuple):
     uses: Mapping[str, str] = {}
     is_local: bool = False
     uses_context: bool = False
+    has_own_nodes: bool = False
     explains: bool = False
     changes: bool = False
     needs: Needs = Needs.NOTHING
@@ -421,7 +423,7 @@ _OPERATE: Final = {
     ),
 }
 _SET_UP: Final = {
-    "dev": Entry(summary="Run a local cluster to experiment with.", is_local=True),
+    "dev": Entry(summary="Run a local cluster to experiment with.", is_local=True, has_own_nodes=True),
     "dev up": _changing("dev.up"),
     "dev status": Entry("dev.status"),
     "dev stop": _changing("dev.stop", example="3"),
@@ -539,6 +541,11 @@ def works_on_etcd(path: str) -> bool:
     """Return whether a command, or any command of a group, works on etcd."""
     row = COMMANDS.get(path, Entry())
     return (row.etcd is not None and not row.instead) or any(map(works_on_etcd, subcommands(path)))
+
+
+def has_own_nodes(path: str) -> bool:
+    """Return whether a command belongs to a group that starts its own nodes."""
+    return COMMANDS.get(path.partition(" ")[0], Entry()).has_own_nodes
 
 
 def unsupported_options(path: str, *, on_etcd: bool) -> Mapping[str, Unsupported]:

@@ -20,6 +20,7 @@ from raftctl.command_table import (
     Listed,
     Works,
     example_of,
+    has_own_nodes,
     instead_on_etcd,
     panel_of,
     subcommands,
@@ -202,7 +203,7 @@ def is_for_etcd(ctx: Any) -> bool:
     # Without an invocation, the documentation is being generated, and that describes raft_engine.
     if not isinstance(ctx.find_root().obj, Invocation):
         return False
-    if _path(ctx).partition(" ")[0] == "dev":  # it starts its own nodes, whatever the current context is
+    if has_own_nodes(_path(ctx)):
         return False
     return _names_etcd(ctx)
 
