@@ -205,11 +205,11 @@ class Session:
             if record_members(folder, before, after):
                 self.output.note(f"recorded the removal in {folder.tokens_file}")
         removed = [int(node) for node in before if after and node not in after]
-        if removed and self.seen is not None and self.has_services(self.seen):
+        if removed and self.seen is not None and self.is_deployed_by_apply(self.seen):
             apply = in_folder(Command("cluster apply"), folders[0].path if folders else Path(FOLDER))
             self.output.note(Advice(f"to disable the service and the timers of {node_list(removed)}", apply))
 
-    def has_services(self, observed: Observation) -> bool:
+    def is_deployed_by_apply(self, observed: Observation) -> bool:
         """Return whether the nodes are the systemd services that `cluster apply` manages."""
         context = self.settings.context_or_none
         is_shipped = any(status.deployment == SHIPPED for status in observed.statuses)

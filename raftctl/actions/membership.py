@@ -172,7 +172,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
     ]
     for_several = ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
     afterwards: Sequence[Hint] = for_several if later else for_one
-    if session.has_services(observed):
+    if session.is_deployed_by_apply(observed):
         afterwards = ["the next `cluster apply` disables the service and the timers, and keeps the data"]
     action = _change(
         session,

@@ -166,7 +166,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
 
 
 def _leftovers(session: Session, observed: Observation) -> Leftovers:
-    if observed.knows_members and session.has_services(observed):
+    if observed.knows_members and session.is_deployed_by_apply(observed):
         from raftctl.actions.leftovers import find_leftovers  # noqa: PLC0415 (loads tomlkit)
 
         try:
