@@ -58,14 +58,9 @@ def why_not(observed: Observation, status: NodeStatus) -> str:
     if status.takes_no_part or observed.is_new_incarnation(status):
         return "is excluded from the cluster"
     needed = (status.data_bytes or 0) + _FREE_BYTES_MIN
-    if _writes_snapshot(status) and status.free_bytes is not None and status.free_bytes < needed:
+    if not status.streams_backups and status.free_bytes is not None and status.free_bytes < needed:
         return f"has {human_bytes(status.free_bytes)} free and needs {human_bytes(needed)}"
     return ""
-
-
-def _writes_snapshot(status: NodeStatus) -> bool:
-    """Return whether a backup needs disk space on the node. From 0.3.0 on, the key-value store streams its backups."""
-    return status.kv is None or status.is_before(3)
 
 
 def age_s(record: BackupRecord, now: dt.datetime) -> float:

@@ -359,7 +359,7 @@ class Discovery:
         self._leader = observed.leader_id
         self.known.leader = self.urls.get(self._leader or 0)
         self._surveyed = True
-        self._has_old_nodes |= any(status.is_before(3) for status in observed.statuses)
+        self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
 
     def leader(self) -> int:
         if self._leader is None:

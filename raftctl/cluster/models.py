@@ -339,14 +339,34 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         """The word for data that is not intact. A failed read proves no damage."""
         return "unreadable" if self.has_alarm("state_unreadable") else "damaged"
 
-    def is_before(self, minor: int) -> bool:
-        """Return whether the node runs a release before 0.`minor`."""
+    def _is_before(self, minor: int) -> bool:
+        """Return whether the node runs a release before 0.`minor`. Other modules ask for a capability by its name."""
         return self.version.startswith(tuple(f"0.{earlier}." for earlier in range(1, minor)))
+
+    @property
+    def reads_settings_with_engine(self) -> bool:
+        """Whether the node reads node.toml at every start of its engine, and not only when its process starts."""
+        return not self._is_before(2)
+
+    @property
+    def probes_raft_addresses(self) -> bool:
+        """Whether the node asks its peers at their raft addresses, and not at their management addresses."""
+        return not self._is_before(2)
+
+    @property
+    def checks_addressee(self) -> bool:
+        """Whether the node refuses a request that names another node."""
+        return not self._is_before(3)
+
+    @property
+    def streams_backups(self) -> bool:
+        """Whether the node sends a backup without writing a snapshot to its disk. Only the key-value store does."""
+        return self.kv is not None and not self._is_before(3)
 
     @property
     def can_discard(self) -> bool:
         """Whether the node's version can delete retired data before the node has caught up."""
-        return not self.is_before(5)
+        return not self._is_before(5)
 
     @property
     def file_bytes(self) -> int:
@@ -355,7 +375,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def reports_file_size(self) -> bool:
-        return not self.is_before(4)
+        return not self._is_before(4)
 
     @property
     def has_checkpoint(self) -> bool:
@@ -367,7 +387,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         if self.application and other.application:
             return self.application != other.application
         # Release 0.4 does not report its application, and hashes the application's state in another way.
-        return bool(self.application or other.application) and self.is_before(5) != other.is_before(5)
+        return bool(self.application or other.application) and self._is_before(5) != other._is_before(5)
 
     def sends_file_to(self, target: NodeStatus) -> bool:
         """Return whether this leader would send its database file to a node, and not a full snapshot."""
@@ -375,9 +395,9 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
             return False
         if self.reports_file_size and not self.file_bytes:
             return False
-        if self.is_before(5) and self.has_alarm("state_unchecked"):
+        if self._is_before(5) and self.has_alarm("state_unchecked"):
             return False
-        if self.is_before(4) or target.is_before(4):  # the file's format changed with release 0.4
+        if self._is_before(4) or target._is_before(4):  # the file's format changed with release 0.4
             return self.version == target.version
         return True
 

@@ -179,8 +179,8 @@ def _leftovers(session: Session, observed: Observation) -> Leftovers:
 def _broken_links(session: Session, observed: Observation) -> set[tuple[int, int]]:
     """Return the links between voters that fail twice, because a busy machine may miss one reply."""
     voters = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]
-    # Version 0.1 asks its peers at their management addresses, which proves nothing about elections.
-    old = {status.node_id for status in observed.statuses if status.version.startswith("0.1.")}
+    # A probe of the management addresses proves nothing about elections.
+    old = {status.node_id for status in observed.statuses if not status.probes_raft_addresses}
     links = {(source, target) for source, target in itertools.permutations(voters, 2) if source not in old}
     for _ in range(2):
         unreached = session.client.unreached_peers(sorted({source for source, _ in links}))

@@ -70,6 +70,11 @@ def release_of(version: str) -> list[int]:
     return [int(number) for number in re.split("[^0-9.]", version)[0].split(".") if number]
 
 
+def supports_repair_timer(version: str) -> bool:
+    """Return whether the timer for repairs works with this version of the package, whatever the cluster's name."""
+    return release_of(version) >= [0, 5]
+
+
 def version_order(version: str) -> tuple[list[int], list[tuple[int, int]]]:
     """Return the key that sorts the versions of wheels, with a pre-release before its release (PEP 440)."""
     stages = re.findall("(dev|a|b|rc|post)([0-9]+)", version.partition("+")[0])

@@ -7,7 +7,7 @@ import json
 from functools import partial
 from typing import Final, NamedTuple
 
-from raft_engine.common.installer.differences import release_of
+from raft_engine.common.installer.differences import supports_repair_timer
 from raft_engine.common.installer.machine import ETC, UNITS, Changes, InstallError, Request, property_of, run, text_of
 
 _HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
@@ -37,7 +37,7 @@ def put_timers(request: Request, changes: Changes) -> None:
     """Add the changes of the timers. An enabled timer always gets the present endpoints."""
     report = changes.report
     cluster = report.settings["cluster"]
-    if request.timers.get("repairs") and report.version and release_of(report.version) < [0, 5]:
+    if request.timers.get("repairs") and report.version and not supports_repair_timer(report.version):
         raise InstallError("the timer for repairs needs version 0.5 or later; add --package")
     report.backup_drop_ins = sorted(path.name for path in UNITS.glob("raft-backup.service.d/*.conf"))
     for name, timer in TIMERS.items():

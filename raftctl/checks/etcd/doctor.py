@@ -1,7 +1,4 @@
-"""Rules of `raftctl doctor` for etcd clusters; some are shared with raft_engine.
-
-Source: etcd's change logs of 3.4 to 3.6, and its guide to the upgrade to 3.6.
-"""
+"""Rules of `raftctl doctor` for etcd clusters; some are shared with raft_engine."""
 
 from __future__ import annotations
 
@@ -17,8 +14,8 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import expiring
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
-from raftctl.checks.etcd.versions import version_of
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
+from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import NodeStatus
 from raftctl.config.endpoint_url import has_loopback_host
@@ -35,38 +32,30 @@ _LEADER_CHANGES_ALERT: Final = (4, 900.0)
 _LAST_DAY_S: Final = 86400.0
 _UPDATE: Final = "update to the latest patch release"
 _COMPARE: Final = Command("verify digest", timeout="10m")
-_Version = tuple[int, ...]
-_KNOWN_FAULTS: Final[tuple[tuple[list[tuple[_Version, _Version]], Severity, str, Hint], ...]] = (
-    (
-        [((3, 5, 0), (3, 5, 6))],
+_KNOWN_FAULTS: Final[Mapping[Fault, tuple[Severity, str, Hint]]] = {
+    Fault.CORRUPTS_DATA: (
         Severity.BAD,
         "from 3.5.0 to 3.5.5, which can corrupt data",
         Advice(_UPDATE, "then", Command("verify digest")),
     ),
-    ([((3, 4, 0), (3, 4, 22))], Severity.WARN, "before 3.4.22, which etcd does not recommend for production", _UPDATE),
-    (
-        [((3, 4, 0), (3, 4, 38)), ((3, 5, 0), (3, 5, 23)), ((3, 6, 0), (3, 6, 5))],
+    Fault.NOT_FOR_PRODUCTION: (Severity.WARN, "before 3.4.22, which etcd does not recommend for production", _UPDATE),
+    Fault.DEFRAGMENTING_CORRUPTS: (
         Severity.INFO,
         "in which defragmenting a member that is catching up can corrupt data",
         Advice(_UPDATE, "until then, let raftctl check for such a member when you defragment", Command("defragment")),
     ),
-    (
-        [((3, 4, 0), (3, 4, 35)), ((3, 5, 0), (3, 5, 17))],
+    Fault.DEFRAGMENTING_CRASHES: (
         Severity.INFO,
         "that crashes if its disk fills up during a defragmentation",
         Advice(_UPDATE, "until then, keep free disk space of at least the database's size"),
     ),
-    (
-        [((3, 5, 0), (3, 5, 26))],
+    Fault.UPGRADE_FAILS: (
         Severity.INFO,
         "from which the upgrade to 3.6 can fail",
         "update to 3.5.26 or later before 3.6",
     ),
-)
-"""Each known fault of etcd has version ranges, a severity, a description and a remedy.
-
-A range is the first version with the fault and the first version without the fault.
-"""
+}
+"""The severity of each fault, the words that follow "a version", and the remedy."""
 
 
 def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
@@ -213,15 +202,15 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
-    found = {status.node_id: version_of(status) for status in facts.now.statuses}
-    for ranges, severity, what, fix in _KNOWN_FAULTS:
-        if nodes := [node for node, version in found.items() if any(low <= version < high for low, high in ranges)]:
+    statuses = facts.now.statuses
+    for fault, (severity, what, fix) in _KNOWN_FAULTS.items():
+        if nodes := [status.node_id for status in statuses if has_fault(status, fault)]:
             yield Diagnosis(severity, f"{node_list(nodes, 'runs', 'run')} a version {what}", fix)
-    for target in sorted({one.etcd.downgrade_to for one in facts.now.statuses if one.etcd and one.etcd.downgrade_to}):
+    for target in sorted({one.etcd.downgrade_to for one in statuses if one.etcd and one.etcd.downgrade_to}):
         fix = "restart each member with that version, or: etcdctl downgrade cancel"
         yield Diagnosis(Severity.WARN, f"a downgrade to {printable(target)} is in progress", fix)
-    if len(set(found.values())) > 1:
-        versions = sorted({status.version for status in facts.now.statuses})
+    if len({version_of(status) for status in statuses}) > 1:
+        versions = sorted({status.version for status in statuses})
         evidence = f"the members run different versions: {listed(versions)}"
         yield Diagnosis(Severity.INFO, evidence, "finish the upgrade, one member after the other")
 

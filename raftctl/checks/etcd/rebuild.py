@@ -11,11 +11,11 @@ from collections.abc import Iterable, Mapping
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.etcd.revision import revision_kept
-from raftctl.checks.etcd.versions import adds_while_voter_is_down
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.recovery_advice import IF_ALL_CORRUPT, TO_RESTORE_ETCD
 from raftctl.checks.trigger_rules import has_leader
+from raftctl.cluster.etcd_versions import adds_while_voter_is_down
 from raftctl.cluster.models import Alarm, DigestReply
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 
 from raftctl.advice import Advice, Command, Hint, see
-from raftctl.checks.etcd.versions import version_of
-from raftctl.checks.findings import Finding, Verdict, finding, unknown
+from raftctl.checks.findings import Finding, finding, unknown
+from raftctl.cluster.etcd_versions import can_restore, sends_snapshot_as_learner
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import State
@@ -15,8 +15,8 @@ from raftctl.text import listed, node_list
 
 
 def best_copy(observed: Observation) -> NodeStatus | None:
-    """Return the member that has applied the most entries, which are committed. Learners send snapshots since etcd 3.5."""
-    senders = [status for status in observed.of_members if status.state != State.LEARNER or version_of(status) >= (3, 5)]
+    """Return the member that has applied the most entries, which are committed."""
+    senders = [one for one in observed.of_members if one.state != State.LEARNER or sends_snapshot_as_learner(one)]
     return max(senders, key=lambda status: (index_of(status.applied), status.state != State.LEARNER), default=None)
 
 
@@ -114,17 +114,21 @@ def _hosts(urls: Sequence[str]) -> set[str]:
 
 def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hint) -> list[Finding]:
     """Return the rules for `etcdutl`, the program that restores. `hint` says how to get another version."""
+    return [_etcdutl_fits(observed, version, hint), _revision_bumped(version, hint, bumps=bumps)]
+
+
+def _etcdutl_fits(observed: Observation, version: str, hint: Hint) -> Finding:
     theirs = sorted({status.version for status in observed.statuses})
-    own = version.split(".")[:2]
-    fits = all(other.split(".")[:2] == own or (other.startswith("3.4.") and own == ["3", "5"]) for other in theirs)
-    goes_back = "clients that are not restarted would keep keys that no longer exist"
     measured = f"etcdutl {version}; members: {listed(theirs) if theirs else 'unknown'}"
     wanted = "etcdutl has the members' minor version, or 3.5 for members of 3.4"
-    # A restore must be possible even if no member answers.
-    verdict = Verdict.WARN if not theirs else Verdict.OK if fits else Verdict.FAIL
-    fit = Finding("etcdutl-fits", verdict, measured, wanted, hint=Advice(hint), overridable=True)
+    fits = bool(theirs) and all(can_restore(version, other) for other in theirs)
+    result = finding("etcdutl-fits", fits, measured, wanted, hint=hint, overridable=True)
+    return result if theirs else result.as_warning()  # a restore must be possible even if no member answers
+
+
+def _revision_bumped(version: str, hint: Hint, *, bumps: bool) -> Finding:
+    goes_back = "clients that are not restarted would keep keys that no longer exist"
     ability = "can raise the revision" if bumps else f"cannot raise the revision, so {goes_back}"
     measured = f"etcdutl {version} {ability}"
-    wanted = "etcdutl has --bump-revision"
     instead = Advice(hint, "or restart every client afterwards, and add --override revision-bumped")
-    return [fit, finding("revision-bumped", bumps, measured, wanted, hint=instead, overridable=True)]
+    return finding("revision-bumped", bumps, measured, "etcdutl has --bump-revision", hint=instead, overridable=True)

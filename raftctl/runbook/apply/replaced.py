@@ -7,7 +7,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from raft_engine.common.installer.differences import Difference, of_setting, of_version, release_of, shown
+from raft_engine.common.installer.differences import Difference, of_setting, of_version, shown, supports_repair_timer
 from raft_engine.common.installer.machine import Report
 from raftctl.checks.findings import Finding, warning
 from raftctl.client.unconfirmed_changes import operator_and_host
@@ -55,7 +55,7 @@ def no_downgrade(reports: Mapping[int, Report], cluster: str) -> list[Finding]:
         return []
     measured = f"this is a downgrade, {listed(dict.fromkeys(f'{one.old} → {one.new}' for one in downgrades))}"
     has_repairs = any("repairs" in report.timers for report in reports.values())
-    if has_repairs and "-" in cluster and release_of(downgrades[0].new) < [0, 5]:
+    if has_repairs and "-" in cluster and not supports_repair_timer(downgrades[0].new):
         measured += "; that version's timer for repairs fails if the cluster's name has a hyphen"
     return [warning("no-downgrade", printable(measured), "the installed version or a later one")]
 

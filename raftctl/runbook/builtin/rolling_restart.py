@@ -269,7 +269,7 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
 
 def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
     """Return which changes a restart with the driver `http` applies, and which changes it does not apply."""
-    old = [node for node in inside if (status := observed.status(node)) is not None and status.version.startswith("0.1.")]
+    old = [node for node in inside if (status := observed.status(node)) and not status.reads_settings_with_engine]
     new = [node for node in inside if node not in old]
     parts = []
     if new:
