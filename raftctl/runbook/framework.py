@@ -407,25 +407,29 @@ class Run:
 
     def note(self, message: str) -> None:
         """Write a remark to the journal, and show it."""
-        if self._journal is not None:  # the rules of a run that is only planned may make a remark
-            self.write("note", step=self._step, message=message)
+        self._record_note(message)
         self.output.note(f"      {message}")
 
     def note_retry(self, obstacle: str) -> None:
         """Note that a request is repeated. Where the steps share one line, the remark passes with its cause."""
         message = f"{obstacle}; trying again"
-        if self._is_brief and not self.progress.undoing:
-            self.write("note", step=self._step, message=message)
-            self.output.status(f"{self._title}: {message}")
-        else:
-            self.note(message)
+        self._record_note(message)
+        self._show_in_passing(message, margin="      ")
 
     def quote(self, line: str) -> None:
         """Show a command that a step runs, or a line of its output."""
+        self._show_in_passing(line, margin="      | ")
+
+    def _record_note(self, message: str) -> None:
+        if self._journal is not None:  # the rules of a run that is only planned may make a remark
+            self.write("note", step=self._step, message=message)
+
+    def _show_in_passing(self, text: str, *, margin: str) -> None:
+        """Show text in the line that the steps share. If they share none, print it as a line that begins with `margin`."""
         if self._is_brief and not self.progress.undoing:
-            self.output.status(f"{self._title}: {line}")
+            self.output.status(f"{self._title}: {text}")
         else:
-            self.output.note(f"      | {line}")
+            self.output.note(margin + text)
 
     @property
     def _is_brief(self) -> bool:
