@@ -52,26 +52,42 @@ _READ_S: Final = 600.0
 def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
     """Rebuild a node by the procedure that its state needs. `starter` is the driver for a process that is down."""
     node = params.node
-    observed = session.seen or session.observe()
-    session.check_name(observed.cluster or session.settings.context_name or "")
-    is_fenced = (replication := observed.replication(node)) is not None and replication.state == Flow.REVERTED
-    if observed.status(node) is None and (starter != "http" or is_fenced) and not session.deadline.is_over:
-        # The choice depends on this node, which may only be slow, or may have led until a moment ago.
-        observed = session.observe_with_leader(full_timeout_for=[node])
+    observed = _observe(session, node, starter)
     keeping = Rejoin(replace(params, blank=False))
     blank = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
     dead = runner.dead_runs(session, blank if params.blank else keeping)
     goal, progress = _unfinished(session, observed, keeping.goals, not_taken_over(dead.files, dead.past))
-    is_stopped_by_run = params.driver != "http" and "stop" in progress.begun and "start" not in progress.done
-    if starter != "http" and _is_down(observed, node) and not (params.blank or progress.undoing or is_stopped_by_run):
+
+    if _must_start_first(observed, params, starter, progress):
         first = _StartFirst(replace(params, driver=starter))
         if runner.approve(session, first, dead.files) is None:
             return
         observed = first.start_process(session, observed.cluster)
-    if (goal or dead.files or params.blank) and not progress.undoing:
+
+    may_follow_earlier_run = bool(goal or dead.files or params.blank)
+    if may_follow_earlier_run and not progress.undoing:
         keeping.doubt = blank.doubt = printable(_doubt(session, observed, params, progress))
-    is_blank = params.blank or _needs_admission(observed, node, progress, was_blank=goal == blank.goal and not blank.doubt)
+
+    was_blank = goal == blank.goal and not blank.doubt
+    is_blank = params.blank or _needs_admission(observed, node, progress, was_blank=was_blank)
     runner.start(session, blank if is_blank else keeping, dead._replace(observed=observed))
+
+
+def _observe(session: Session, node: int, starter: str) -> Observation:
+    """Return the poll on which the choice is based.
+
+    A silent node may only be slow, or may have led until a moment ago. If the choice depends on that, the node
+    is polled again.
+    """
+    observed = session.seen or session.observe()
+    session.check_name(observed.cluster or session.settings.context_name or "")
+    if observed.status(node) is not None or session.deadline.is_over:
+        return observed
+    replication = observed.replication(node)
+    is_fenced = replication is not None and replication.state == Flow.REVERTED
+    if starter != "http" or is_fenced:
+        return session.observe_with_leader(full_timeout_for=[node])
+    return observed
 
 
 def _unfinished(
@@ -79,10 +95,21 @@ def _unfinished(
 ) -> tuple[str, RunProgress]:
     """Return the goal and the progress of the latest unfinished run on the node. Both are empty if there is none."""
     held = visible_lock(session, observed)
-    stage = None if held is None or has_journal(held.holder.run) else held.holder.stage
-    if stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in goals:
-        return stage.goal, stage.progress
-    return (runbook_of(left[0].began).goal, left[0].progress) if left else ("", RunProgress())
+    if held is not None and not has_journal(held.holder.run):
+        stage = held.holder.stage
+        if stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in goals:
+            return stage.goal, stage.progress
+    if left:
+        return runbook_of(left[0].began).goal, left[0].progress
+    return "", RunProgress()
+
+
+def _must_start_first(observed: Observation, params: RejoinParams, starter: str, progress: RunProgress) -> bool:
+    """Return whether the node's process is started before the choice. `progress` is that of the unfinished run."""
+    if starter == "http" or params.blank or progress.undoing:
+        return False
+    is_stopped_by_run = params.driver != "http" and "stop" in progress.begun and "start" not in progress.done
+    return _is_down(observed, params.node) and not is_stopped_by_run
 
 
 def _doubt(session: Session, observed: Observation, params: RejoinParams, progress: RunProgress) -> str:
@@ -91,10 +118,11 @@ def _doubt(session: Session, observed: Observation, params: RejoinParams, progre
     A node that is still being rebuilt is not checked here, but at the end of its run.
     """
     node = params.node
-    status = observed.status(params.node)
+    status = observed.status(node)
     if status is None or (status.recovering is not None and not status.cannot_start):
         return ""
-    if status.is_damaged or status.cannot_start or (status.stopped and {"start", "admit"} & {*progress.done}):
+    was_started_by_run = "start" in progress.done or "admit" in progress.done
+    if status.is_damaged or status.cannot_start or (status.stopped and was_started_by_run):
         return "the node has failed since"
     if not observed.is_up(node):
         return ""
@@ -102,8 +130,10 @@ def _doubt(session: Session, observed: Observation, params: RejoinParams, progre
         problems = session.engine.check_log(node, wait_s=_READ_S)
     except CtlError as error:
         problems = [error.message]
-    if problems or (problems is None and not params.blank):  # `--blank` never wipes, so it cannot start anew
-        return f"its log fails a check: {problems[0]}" if problems else "its version cannot check its log"
+    if problems:
+        return f"its log fails a check: {problems[0]}"
+    if problems is None and not params.blank:  # `--blank` never wipes, so it cannot start anew
+        return "its version cannot check its log"
     digest = session.client.digests([node], None, wait_s=_READ_S)[node]
     return f"its data fails a check: {digest.message}" if isinstance(digest, CtlError) else ""
 
@@ -180,14 +210,22 @@ class _StartFirst(Rejoin):
                 raise CtlError("refused", error.message, hint=error.hint, rule_ids=["identity"]) from error
             except CtlError as error:
                 if status_if_up(session.client, node) is None:  # a process with a stopped engine can be rebuilt
-                    stopped = run.site_of(node).fit(EngineCommand("serve", stopped=True, config="node.toml"))
-                    hint = Advice(error.hint, "if its log is damaged, start it with", stopped)
-                    hint = Advice(hint, "then", Command("rejoin-node", node, driver="http"))
-                    message = f"node {node} cannot be rebuilt, because it does not start: {error.message}"
-                    raise CtlError("refused", message, hint=hint, rule_ids=["identity"]) from error
+                    raise self._does_not_start(run, error) from error
             again = poll(START_STOP_S, every_s=0.1)
             while True:
                 observed = session.observe(full_timeout_for=[node])
                 is_accepted = observed.is_up(node) and observed.has_caught_up(node, math.inf)
-                if is_accepted or not observed.runs(node) or has_lost_vote(observed, node) or not again():
+                is_decided = is_accepted or not observed.runs(node) or has_lost_vote(observed, node)
+                if is_decided or not again():
                     return observed
+
+    def _does_not_start(self, run: Run, cause: CtlError) -> CtlError:
+        node = self._target
+        serve_stopped = run.site_of(node).fit(EngineCommand("serve", stopped=True, config="node.toml"))
+        hint = Advice(
+            cause.hint,
+            Advice("if its log is damaged, start it with", serve_stopped),
+            Advice("then", Command("rejoin-node", node, driver="http")),
+        )
+        message = f"node {node} cannot be rebuilt, because it does not start: {cause.message}"
+        return CtlError("refused", message, hint=hint, rule_ids=["identity"])

@@ -26,7 +26,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.advice import Advice, Command
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, Verdict
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
@@ -134,7 +134,8 @@ class Rebuild(Runbook):
 
     def _check_incarnation(self, status: NodeStatus | None) -> None:
         """Refuse a node whose directory was replaced since the plan was made."""
-        if status is not None and status.incarnation != (planned := self.state.incarnation):
+        planned = self.state.incarnation
+        if status is not None and status.incarnation != planned:
             message = f"node {self._target} now has incarnation {status.incarnation[:8]}, but the plan is for {planned[:8]}"
             rule = "blank-target" if self.params.blank else "identity"
             raise CtlError("refused", message, rule_ids=[rule], hint="run the command again to make a new plan")
@@ -209,32 +210,18 @@ class Rejoin(Rebuild):
         node = self._target
         findings = rejoin_rules(observed, node, lock_holder, discards=self.params.discards)
         transfers = any(item.verdict is Verdict.STEP for item in findings)
-        left = tolerance_left(observed, node)
-        tolerance = "writes stop" if left < 0 else f"the cluster {tolerates(left)}"
-        first = [f"transfer leadership from node {node} to another voter"] if transfers else []
-        no_return = "the wipe begins"
-        if undoes_wipes(session, node, self.params.driver):
-            no_return = "the old data is deleted" if self.params.discards else "the node has received new data"
+        tolerance = tolerance_left(observed, node)
         status = observed.status(node)
-        data = (
-            f"{status.data_fault} data" if status is not None and (status.is_damaged or status.cannot_start) else "its data"
-        )
-        procedure = f"node {node} has {data}, so it is wiped and keeps its vote"
-        procedure += f"; the earlier run does not count, because {self.doubt}" if self.doubt else ""
+        notes: list[Hint] = []
+        if findings[0].verdict is Verdict.OK:
+            notes.append(self._procedure_note(status))
+        notes.append(rollback_note(self._point_of_no_return(session)))
         return Plan(
             what=f"rejoin node {node} of cluster {observed.cluster}",
             findings=[*findings, SOURCE_AGREES, *comparable(observed, node)],
             tier=Tier.SEVERE,
-            steps=[
-                *first,
-                f"stop the engine of node {node} ({self.params.driver}); until it is back, {tolerance}",
-                f"make sure that the other voters have every write, then allow node {node} to come back empty",
-                f"move the log, snapshots and state machine of node {node} aside, and keep its vote",
-                *self._discarding,
-                "start the node, wait until it has caught up, and compare its data with the leader",
-                *self._draining(observed),
-            ],
-            notes=[*([procedure] if findings[0].verdict is Verdict.OK else []), rollback_note(no_return)],
+            steps=self._sentences(observed, tolerance, transfers=transfers),
+            notes=notes,
             state=RejoinState(
                 cluster=observed.cluster,
                 driver=self.params.driver,
@@ -242,10 +229,41 @@ class Rejoin(Rebuild):
                 reason=session.flags.reason or "",
                 transfers=transfers,
                 ran=status is None or not status.stopped,
-                stops_writes=left < 0,
+                stops_writes=tolerance < 0,
                 retired_before=_retired_before(session, status),
             ),
         )
+
+    def _sentences(self, observed: Observation, tolerance: int, *, transfers: bool) -> list[str]:
+        """Return the steps as the plan lists them. `tolerance` is how many more voters may fail while the node is away."""
+        node = self._target
+        first = [f"transfer leadership from node {node} to another voter"] if transfers else []
+        meanwhile = "writes stop" if tolerance < 0 else f"the cluster {tolerates(tolerance)}"
+        return [
+            *first,
+            f"stop the engine of node {node} ({self.params.driver}); until it is back, {meanwhile}",
+            f"make sure that the other voters have every write, then allow node {node} to come back empty",
+            f"move the log, snapshots and state machine of node {node} aside, and keep its vote",
+            *self._discarding,
+            "start the node, wait until it has caught up, and compare its data with the leader",
+            *self._draining(observed),
+        ]
+
+    def _procedure_note(self, status: NodeStatus | None) -> str:
+        data = "its data"
+        if status is not None and (status.is_damaged or status.cannot_start):
+            data = f"{status.data_fault} data"
+        note = f"node {self._target} has {data}, so it is wiped and keeps its vote"
+        if self.doubt:
+            note += f"; the earlier run does not count, because {self.doubt}"
+        return note
+
+    def _point_of_no_return(self, session: Session) -> str:
+        if not undoes_wipes(session, self._target, self.params.driver):
+            return "the wipe begins"
+        if self.params.discards:
+            return "the old data is deleted"
+        return "the node has received new data"
 
     def steps(self) -> Sequence[Step]:
         node = self._target
@@ -331,15 +349,17 @@ class Rejoin(Rebuild):
 
     def _rules_to_wipe(self, run: Run, observed: Observation) -> list[Finding]:
         node = self._target
-        order = self.state.wipe_order
-        status = observed.status(node)
-        if (
-            status
-            and order
-            and (wipe.recovers(status, order) or (not status.stopped and wipe.is_seen(run, self.state, node)))
-        ):
-            return []  # the node is wiped already
+        if self._is_wiped(run, observed.status(node)):
+            return []
         return self._rules_to_stop(run, observed) if observed.runs(node) else wipe_rules(observed, node)
+
+    def _is_wiped(self, run: Run, status: NodeStatus | None) -> bool:
+        order = self.state.wipe_order
+        if status is None or order is None:
+            return False
+        if wipe.recovers(status, order):
+            return True
+        return not status.stopped and wipe.is_seen(run, self.state, self._target)
 
     def _rules_to_undo(self, _run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for an undo. An undo stops the node only if the node may have been wiped."""
@@ -378,11 +398,13 @@ class Rejoin(Rebuild):
             set_campaigns(run, self._target, campaigns=False)
 
     def _start_again(self, run: Run) -> None:
-        if not self.state.ran and not self.state.ran_wiped and status_if_up(run.client, self._target) is not None:
-            return  # the node's engine was stopped before the run, too
         if self.state.ran:
             self._start_node(run)
-        runs = self.state.ran or wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
+            runs = True
+        elif not self.state.ran_wiped and status_if_up(run.client, self._target) is not None:
+            return  # the node's engine was stopped before the run, too
+        else:
+            runs = wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
         if self.state.ran_wiped:
             if runs:
                 self._until_followed(run)
@@ -409,17 +431,21 @@ class Rejoin(Rebuild):
 
         def attempt() -> str:
             observed = run.client.observe()
-            status = observed.status(self._target)
-            if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
+            if self._has_run_since_stop(observed.status(self._target)):
                 run.note(f"node {self._target} was started meanwhile; stopping it again")
                 self._stop(run)
             leader = leader_without(observed, self._target)
             barrier = barrier_without(run, observed, leader, self._target)
             grant_revert(run, leader, self._target)
-            self.state.leader, self.state.term, self.state.barrier = leader.node_id, leader.term, barrier
+            self.state.leader = leader.node_id
+            self.state.term = leader.term
+            self.state.barrier = barrier
             return f"{node_list(barrier.acked_by, 'has', 'have')} every write up to the barrier, {barrier.log_id}"
 
         return retry_on_leader_change(run, attempt)
+
+    def _has_run_since_stop(self, status: NodeStatus | None) -> bool:
+        return status is not None and (not status.stopped or status.engine_run != self.state.engine_run)
 
     def _revoke_permission(self, run: Run) -> None:
         if self.state.ran_wiped and not self._why_gone(observed := run.client.observe()):
@@ -463,14 +489,14 @@ class Rejoin(Rebuild):
         leader = observed.leader
         status = observed.status(self._target)
         self._check_incarnation(status)
-        if status is not None and (not status.stopped or status.engine_run != self.state.engine_run):
+        if self._has_run_since_stop(status):
             return f"node {self._target} was started"
         if leader is None or (leader.node_id, leader.term) != (self.state.leader, self.state.term):
             return "the leader changed"
         replication = observed.replication(self._target)
-        return (
-            "" if replication is not None and replication.revert_armed else "the permission to come back empty has expired"
-        )
+        if replication is None or not replication.revert_armed:
+            return "the permission to come back empty has expired"
+        return ""
 
     def _restore(self, run: Run) -> None:
         may_wipe = not any(one.verdict.refuses for one in wipe_rules(run.client.observe(), self._target))
@@ -489,7 +515,10 @@ class Rejoin(Rebuild):
         """Delete the old data on request. If the driver has stopped the process, that must wait for the start."""
         node = self._target
         state = self.state
-        if self.params.discards and (status := status_if_up(run.client, node)) is not None and status.can_discard:
+        if not self.params.discards:
+            return
+        status = status_if_up(run.client, node)
+        if status is not None and status.can_discard:
             wipe.check_seen(run, state, node)
             state.recovered = f"the old data of node {node} is deleted"
             state.discarded = True
@@ -543,8 +572,10 @@ def rollback_note(until: str) -> Advice:
 
 def _retired_before(session: Session, status: NodeStatus | None) -> list[str] | None:
     """Return the names of the retired data that the node had before this run, or None if that is not known."""
-    listing = None if status is None else session.engine.retired([status.node_id])[status.node_id]
-    if status is None or not isinstance(listing, RetiredList):
+    if status is None:
+        return None
+    listing = session.engine.retired([status.node_id])[status.node_id]
+    if not isinstance(listing, RetiredList):
         return None
     names = [one.name for one in listing.items]
     # This run continues the node's last wipe, so that wipe's data does not count as earlier data.
@@ -571,7 +602,9 @@ def proof_lines(data: Mapping[str, Any]) -> list[Part]:
         return [f"Node {data['node']} of cluster {data['cluster']} has rejoined.", no_proof(proof)]
     shipped = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
     other = proof.get("compared_with") or proof["leader"]
-    whose, where = ("the leader's", f"leader {other}") if other == proof["leader"] else (f"node {other}'s", f"node {other}")
+    is_leader = other == proof["leader"]
+    whose = "the leader's" if is_leader else f"node {other}'s"
+    where = f"leader {other}" if is_leader else f"node {other}"
     return [
         f"Node {data['node']} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
         Detail(

@@ -23,7 +23,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.advice import Advice, Command
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
@@ -95,15 +95,12 @@ class RejoinBlank(Rebuild):
         node = self._target
         status = observed.status(node)
         starts = status is None and self.params.driver != "http"
-        tolerance = tolerates(tolerance_left(observed, node))
-        first = [f"start the process of node {node} ({self.params.driver})"] if starts else []
         retires = starts or (status is not None and must_retire(observed, status))
-        if retires:
-            which = "if its data directory is an older copy, move it" if starts else f"move the outdated data of node {node}"
-            first.append(f"{which} aside, and restart the node empty (a rollback does not reverse this)")
-            first += self._draining(observed)
-        directory = "an older copy of its directory" if retires else "an empty directory"
-        procedure = f"node {node} has {directory}, so it is admitted as a new server"
+        notes: list[Hint] = []
+        if has_lost_vote(observed, node):
+            directory = "an older copy of its directory" if retires else "an empty directory"
+            notes.append(f"node {node} has {directory}, so it is admitted as a new server")
+        notes.append(rollback_note("the node is admitted"))
         rules = blank_rules(
             observed, node, lock_holder, starts=starts, is_asked=self._is_asked, discards=self.params.discards
         )
@@ -111,14 +108,8 @@ class RejoinBlank(Rebuild):
             what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
             findings=[*rules, SOURCE_AGREES, *comparable(observed, node)],
             tier=Tier.SEVERE,
-            steps=[
-                *first,
-                *self._discarding,
-                f"allow the leader to admit the empty node {node}; until the node votes again, the cluster {tolerance}",
-                "the leader adds the node as a learner, sends it all data, and then makes it a voter again",
-                "wait until the node votes, and compare its data with the leader",
-            ],
-            notes=[*([procedure] if has_lost_vote(observed, node) else []), rollback_note("the node is admitted")],
+            steps=self._sentences(observed, starts=starts, retires=retires),
+            notes=notes,
             state=BlankState(
                 cluster=observed.cluster,
                 driver=self.params.driver,
@@ -129,6 +120,23 @@ class RejoinBlank(Rebuild):
                 old_incarnations=list(observed.membership.incarnations.get(node, ())),
             ),
         )
+
+    def _sentences(self, observed: Observation, *, starts: bool, retires: bool) -> list[str]:
+        """Return the steps as the plan lists them."""
+        node = self._target
+        first = [f"start the process of node {node} ({self.params.driver})"] if starts else []
+        if retires:
+            which = "if its data directory is an older copy, move it" if starts else f"move the outdated data of node {node}"
+            first.append(f"{which} aside, and restart the node empty (a rollback does not reverse this)")
+            first += self._draining(observed)
+        tolerance = tolerates(tolerance_left(observed, node))
+        return [
+            *first,
+            *self._discarding,
+            f"allow the leader to admit the empty node {node}; until the node votes again, the cluster {tolerance}",
+            "the leader adds the node as a learner, sends it all data, and then makes it a voter again",
+            "wait until the node votes, and compare its data with the leader",
+        ]
 
     def steps(self) -> Sequence[Step]:
         node = self._target

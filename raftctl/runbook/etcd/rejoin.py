@@ -126,8 +126,12 @@ class EtcdRejoin(Runbook):
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
             place = session.etcd.place_of(node)
             members = session.etcd.listed_members()
-            state.name, state.old_id, state.peer_url, state.client_url = msgspec.structs.astuple(place)
-            state.peer_urls, state.members_before = [*members[node].peer_urls], initial_cluster_of(members.values())
+            state.name = place.name
+            state.old_id = place.old_id
+            state.peer_url = place.peer_url
+            state.client_url = place.client_url
+            state.peer_urls = [*members[node].peer_urls]
+            state.members_before = initial_cluster_of(members.values())
             state.committed = index_of(observed.leader.committed)
             machine = locate(session, state, node, self.params.driver, place, wipes=True)
             state.needs = _needs(observed, node)
@@ -136,8 +140,15 @@ class EtcdRejoin(Runbook):
             files = machine.changed_files(reports.get(node))
             notes = [printable(f"the options for joining are written to {file} on {machine.host}") for file in files]
             how = machine.how_driven
-        steps = [
-            f"transfer leadership if node {node} leads, and save a snapshot{f' to {self.params.backup}' if self.params.backup else ''}",
+        what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
+        return Plan(what=what, findings=findings, steps=self._sentences(state, how), notes=notes, state=state)
+
+    def _sentences(self, state: EtcdRejoinState, how: str) -> list[str]:
+        """Return the steps as the plan lists them. `how` says who empties the directory."""
+        node = self.node
+        to_file = f" to {self.params.backup}" if self.params.backup else ""
+        return [
+            f"transfer leadership if node {node} leads, and save a snapshot{to_file}",
             f"stop node {node}",
             f"remove its id {state.old_id} from the cluster (no rollback is possible after this step)",
             f"empty its data directory {how}",
@@ -146,8 +157,6 @@ class EtcdRejoin(Runbook):
             "wait until it has caught up" + (", and promote it" if state.as_learner else ""),
             "compare the data of all members",
         ]
-        what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
-        return Plan(what=what, findings=findings, steps=steps, notes=notes, state=state)
 
     def steps(self) -> Sequence[Step]:
         node = self.node
@@ -204,7 +213,8 @@ class EtcdRejoin(Runbook):
         wanted = "no other run has started the member under a new id"
         if not members:
             return unknown(rule, "no member answers", wanted, hint=see("doctor"))
-        others = [one for one in members if one.name and state.has_url(one) and not (state.is_old(one) or state.is_new(one))]
+        started_at_url = [one for one in members if one.name and state.has_url(one)]
+        others = [one for one in started_at_url if not state.is_old(one) and not state.is_new(one)]
         if not others:
             return finding(rule, True, "the member was not rebuilt meanwhile", wanted)
         measured = f"{printable(state.name)} was rebuilt meanwhile and has the id {others[0].id:x}, so its data is kept"
@@ -214,7 +224,8 @@ class EtcdRejoin(Runbook):
         self._driver(run).try_typed()
         hand_over(run, self.node)
         check_source(run, self.node)
-        sources = [one for one in run.client.observe(full_timeout_for=ALL_NODES).up_without(self.node) if one in run.sources]
+        observed = run.client.observe(full_timeout_for=ALL_NODES)
+        sources = [one for one in observed.up_without(self.node) if one in run.sources]
         if not sources:
             raise CtlError("refused", "no other voter is up to provide a snapshot", hint=see("status"))
         path = Path(self.params.backup) if self.params.backup else runs_path() / f"{run.run_id}.db"
@@ -295,9 +306,11 @@ class EtcdRejoin(Runbook):
             driver.try_typed()
             state.retired = state.retired or time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime())
             run.save()
-            wipes = has_nothing()
-            request = f"go to {driver.machine}: stop it, {'empty its directory, ' * wipes}and start it"
-            driver.act("stop wipe" if wipes else "stop", request, retired=state.retired)
+            if has_nothing():
+                request = f"go to {driver.machine}: stop it, empty its directory, and start it"
+                driver.act("stop wipe", request, retired=state.retired)
+            else:
+                driver.act("stop", f"go to {driver.machine}: stop it, and start it", retired=state.retired)
         elif state.start_failed and not driver.machine.asks:
             driver.stop()
             if has_nothing():
