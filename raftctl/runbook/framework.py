@@ -242,7 +242,9 @@ class Runbook(abc.ABC):
 
     def still_holds(self, observed: Observation) -> bool:
         """Return whether the result of a finished run still holds, so that nothing needs to be done."""
-        status = observed.status(self.node) if self.rebuilds and self.node is not None else None
+        if not self.rebuilds or self.node is None:
+            return False
+        status = observed.status(self.node)
         if status is None or status.is_damaged or (observed.is_etcd and status.alarms):
             return False
         return status.leader is not None and observed.is_up(status.node_id)
@@ -352,6 +354,12 @@ class Run:
         """Return the host of a member's machine."""
         return host_of_member(self.session.seen or self.client.observe(), node)
 
+    def nodes_of(self, step: Step) -> list[int]:
+        """Return the nodes that a step works on, including the node of the whole run."""
+        if self.runbook.node is None:
+            return [*step.nodes]
+        return [*step.nodes, self.runbook.node]
+
     def site_of(self, node: int) -> Site:
         """Return how a member was run when the command began, because the member may be stopped by now."""
         return site_among((self.session.seen or self.client.observe()).statuses, node)
@@ -387,7 +395,7 @@ class Run:
             goal=runbook.goal,
             titles={step.name: step.title for step in steps},
             drivers={step.name: step.driver for step in steps if step.driver},
-            nodes=[*current.nodes, *([] if runbook.node is None else [runbook.node])],
+            nodes=self.nodes_of(current),
             progress=shared(progress),
         )
         self._lock.show(stage, can_wait=runbook.has_stopped_writes(self))
@@ -448,20 +456,25 @@ class Run:
         """Record the run in the cluster, if it has taken over another run or is an attempt at a repair."""
         runbook = self.runbook
         state = self.state
-        counts = state.is_attempt or (state.repairs and outcome in {"done", "digest_mismatch"})
-        can_write = outcome != "unfinished" or (self._lock.is_held and not runbook.has_stopped_writes(self))
-        if (state.took_over or counts) and can_write and not isinstance(self._lock, NoLock):
-            entry = PastRun(
-                run=self.run_id,
-                cluster_id=self.cluster_id,
-                goal=runbook.goal,
-                operator=operator_and_host(),
-                outcome=outcome,
-                at=ClusterClock(self.client).now(),
-                took_over=state.took_over,
-                repaired=runbook.node if counts else None,
-            )
-            remember(self.session, entry)
+        counts_as_repair = state.is_attempt or (state.repairs and outcome in {"done", "digest_mismatch"})
+        if not state.took_over and not counts_as_repair:
+            return
+        if isinstance(self._lock, NoLock):
+            return
+        can_write_now = self._lock.is_held and not runbook.has_stopped_writes(self)
+        if outcome == "unfinished" and not can_write_now:
+            return
+        entry = PastRun(
+            run=self.run_id,
+            cluster_id=self.cluster_id,
+            goal=runbook.goal,
+            operator=operator_and_host(),
+            outcome=outcome,
+            at=ClusterClock(self.client).now(),
+            took_over=state.took_over,
+            repaired=runbook.node if counts_as_repair else None,
+        )
+        remember(self.session, entry)
 
     # -- waiting -----------------------------------------------------------------------------------
 
@@ -515,12 +528,17 @@ class Run:
         """
         observed = self._observe_progress(())
         settling = Settling(self.session, observed)
-        is_first = True
-        while refusal(found := self.overridden(rules(self, observed)), "") and (is_first or settling.again(observed)):
-            if self._lock.is_taken and not is_first:
-                self._lock.keep()
+        found = self.overridden(rules(self, observed))
+        is_first_retry = True
+        while refusal(found, "") is not None:
+            if not is_first_retry:  # the first retry follows at once, as a node may only have been slow
+                if not settling.again(observed):
+                    break
+                if self._lock.is_taken:
+                    self._lock.keep()
+            is_first_retry = False
             observed = self._observe_progress(ALL_NODES)
-            is_first = False
+            found = self.overridden(rules(self, observed))
         return found
 
     def _observe_progress(self, full_timeout_for: Container[int]) -> Observation:
@@ -533,7 +551,8 @@ class Run:
         observe = functools.partial(self.client.observe, full_timeout_for=full_timeout_for)
         observed = observe()
         quorum = observed.quorum
-        if not self._lock.is_taken or quorum.reachable + quorum.heard <= quorum.needed:
+        has_spare_voter = quorum.reachable + quorum.heard > quorum.needed
+        if not self._lock.is_taken or not has_spare_voter:
             return observed
         self._lock.renew()
         return await_last_entry(observe(), observe)
@@ -562,10 +581,14 @@ class Run:
     def _enter(self, step: Step, *, undo: bool = False) -> None:
         """Make a step or its undo the current action, and check the rules of that action."""
         self._step = step.name
-        self._guarded = (
-            (f"the rollback of '{step.title}'", step.undo_rules) if undo else (f"the step '{step.title}'", step.rules)
-        )
-        if self._guarded[1] is not None:
+        if undo:
+            what = f"the rollback of '{step.title}'"
+            rules = step.undo_rules
+        else:
+            what = f"the step '{step.title}'"
+            rules = step.rules
+        self._guarded = (what, rules)
+        if rules is not None:
             self.guard()
 
     # -- forward -----------------------------------------------------------------------------------
@@ -622,34 +645,42 @@ class Run:
 
     def back(self, what: str, error: CtlError) -> CtlError:
         """Undo the started steps in reverse order, and return how the run ended. The method must not be interrupted."""
-        steps = [step for step in reversed(self.runbook.steps()) if step.name in self.progress.begun]
-        to_undo = [step for step in steps if step.undo is not None]
+        begun = [step for step in reversed(self.runbook.steps()) if step.name in self.progress.begun]
+        undoable = [step for step in begun if step.undo is not None]
+        if not undoable and error.exit_code is ExitCode.ATTENTION:
+            return self.needs_attention(error)  # the finished steps stay, so the run can be continued or given up
+
         try:
-            gone = self._gone(to_undo)
-            to_undo = [step for step in to_undo if step.name not in gone]
-            reason = self.runbook.why_no_undo(self) if to_undo and not gone else None
+            gone = self._gone(undoable)
+            reason = self.runbook.why_no_undo(self) if undoable and not gone else None
         except CtlError as trouble:
-            message = f"{what} ({error.message}), and it is unknown whether a rollback is possible: {trouble.message}"
-            return self.needs_attention(CtlError("needs_attention", message))
+            return self._not_rolled_back(what, error, f"it is unknown whether a rollback is possible: {trouble.message}")
         if reason is not None:
             return self._past_point_of_no_return(error, reason)
-        if not to_undo and not gone and error.exit_code is ExitCode.ATTENTION:
-            return self.needs_attention(error)  # the finished steps stay, so the run can be continued or given up
-        try:
-            if to_undo and not self.progress.undoing:
+
+        to_undo = [step for step in undoable if step.name not in gone]
+        if to_undo and not self.progress.undoing:
+            try:
                 self._enter(to_undo[0], undo=True)  # if the undo is refused, the run can still be resumed or aborted
-        except CtlError as trouble:
-            return self.needs_attention(CtlError("needs_attention", f"{what} ({error.message}), and {trouble.message}"))
-        if steps:
+            except CtlError as trouble:
+                return self._not_rolled_back(what, error, trouble.message)
+
+        if begun:
             self.write("undoing", why=error.message)
         failed = self._undo_all(to_undo)
-        if final := next((trouble for _step, trouble in failed if trouble.code == "point_of_no_return"), None):
-            return self._past_point_of_no_return(error, final.message)
         if failed:
-            left = "; ".join(f"the rollback of '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
-            left += self._nodes_down()
-            return self.needs_attention(CtlError("needs_attention", f"{what} ({error.message}), and {left}"))
+            return self._after_failed_undos(what, error, failed)
         return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
+
+    def _after_failed_undos(self, what: str, error: CtlError, failed: Sequence[tuple[Step, CtlError]]) -> CtlError:
+        for _step, trouble in failed:
+            if trouble.code == "point_of_no_return":
+                return self._past_point_of_no_return(error, trouble.message)
+        failures = "; ".join(f"the rollback of '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
+        return self._not_rolled_back(what, error, failures + self._nodes_down())
+
+    def _not_rolled_back(self, what: str, error: CtlError, obstacle: str) -> CtlError:
+        return self.needs_attention(CtlError("needs_attention", f"{what} ({error.message}), and {obstacle}"))
 
     def _undo_all(self, steps: Sequence[Step]) -> list[tuple[Step, CtlError]]:
         """Undo steps, and return the steps whose undo failed.
@@ -694,17 +725,22 @@ class Run:
         return {name: why for name, ask in asks.items() if (why := ask(observed))}
 
     def _undone(self, what: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
-        text = f"rolled back {listed(map(repr, undone))}" if undone else "there was nothing to roll back"
-        if undone and not gone and self.runbook.rolled_back:
-            text = f"rolled back, and {self.runbook.rolled_back}"
-        text += "".join(f"; {why}, so it was not touched" for why in gone)
-        text += self._nodes_down() if undone else ""
+        """End a run whose rollback is complete. `undone` has the titles of its steps, and `gone` says why it skipped others."""
+        text = self._rollback_text(undone, gone)
         if error.code == "interrupted":
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
         if not undone and not gone and error.code != "aborted" and not is_late_refusal:
             return self.ended(error)
         return self.ended(restated(error, "undone", f"{what}: {error.message}; {text}"))
+
+    def _rollback_text(self, undone: Sequence[str], gone: Sequence[str]) -> str:
+        untouched = "".join(f"; {why}, so it was not touched" for why in gone)
+        if not undone:
+            return f"there was nothing to roll back{untouched}"
+        if self.runbook.rolled_back and not gone:
+            return f"rolled back, and {self.runbook.rolled_back}{self._nodes_down()}"
+        return f"rolled back {listed(map(repr, undone))}{untouched}{self._nodes_down()}"
 
     def _nodes_down(self) -> str:
         """Return the end of a message that names the members which are down. A wrong command may have stopped any node."""
@@ -719,7 +755,8 @@ class Run:
         self.write("no_way_back", why=reason)
         self.is_abort_refused = (error.code, error.message) == ("aborted", AS_REQUESTED)
         message = f"the run cannot be rolled back, because {reason}"
-        message = message if self.is_abort_refused else f"{error.message}; {message}"
+        if not self.is_abort_refused:
+            message = f"{error.message}; {message}"
         try:
             self._lock.keep()
             self.runbook.secure(self)

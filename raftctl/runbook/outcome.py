@@ -10,7 +10,7 @@ Source: docs/runbooks.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Final
 
@@ -22,13 +22,20 @@ from raftctl.runbook.journal import RunFile, find_run
 from raftctl.session import Session
 
 _PASSING_RULES: Final = TRANSIENT_RULES | {
-    *("no-lock", "quorum-stays", "holders-without-target", "quorum-without-target", "no-other-recovering"),
-    *("snapshot-or-log", "all-running", "tools-work"),
+    "no-lock",
+    "quorum-stays",
+    "holders-without-target",
+    "quorum-without-target",
+    "no-other-recovering",
+    "snapshot-or-log",
+    "all-running",
+    "tools-work",
 }
 """Rules that hold again once another run has ended, or a node or its machine is back."""
 _LASTING: Final = frozenset(
     {ExitCode.BUG, ExitCode.USAGE, ExitCode.CONFIG, ExitCode.AUTH, ExitCode.NOT_FOUND, ExitCode.MISMATCH, ExitCode.DECLINED}
 )
+"""Exit codes of failures that would happen again if the same command were repeated."""
 
 
 def fields_of_result(run_id: str) -> dict[str, object]:
@@ -53,14 +60,36 @@ def reporting(session: Session, runbook: Runbook | None = None) -> Iterator[None
 
 
 def _fields_of(error: CtlError, file: RunFile | None, runbook: Runbook | None) -> dict[str, object]:
-    steps = [record for record in (file.records if file else ()) if record["event"] in {"step_begun", "step_failed"}]
-    cause = EXIT_CODES.get(str(steps[-1].get("code"))) if steps and error.code == "undone" else None
-    retry = error.exit_code not in _LASTING and cause not in _LASTING and error.code != "journal_damaged"
-    if error.exit_code is ExitCode.REFUSED or (error.code == "undone" and error.rule_ids):
-        retry = bool(error.rule_ids) and {*error.rule_ids} <= _PASSING_RULES
-    commands = [*(file.next_commands if file is not None else ())]
+    last_step = _last_step(file) if file is not None else {}
+    retry = _may_pass_later(error, last_step)
+    fields: dict[str, object] = {
+        "run": file.run_id if file is not None else None,
+        "step": last_step.get("step"),
+        "retry": retry,
+    }
+
+    commands = [*file.next_commands] if file is not None else []
     if retry and runbook is not None and isinstance(runbook.command, Command):
         commands.append(runbook.command)
     commands += error.hint.commands
-    following: dict[str, object] = {"next": Advice(commands[0])} if commands else {"next": None, "next_commands": []}
-    return {"run": file.run_id if file else None, "step": steps[-1]["step"] if steps else None, "retry": retry, **following}
+    if not commands:
+        return fields | {"next": None, "next_commands": []}
+    return fields | {"next": Advice(commands[0])}  # `Output` derives `next_commands` from the advice
+
+
+def _last_step(file: RunFile) -> Mapping[str, object]:
+    """Return the record of the last step that began or failed. The record is empty if there is no such step."""
+    for record in reversed(file.records):
+        if record["event"] in {"step_begun", "step_failed"}:
+            return record
+    return {}
+
+
+def _may_pass_later(error: CtlError, last_step: Mapping[str, object]) -> bool:
+    """Return the field `retry`. After a rollback, the failure of the last step decides too."""
+    was_rolled_back = error.code == "undone"
+    if error.exit_code is ExitCode.REFUSED or (was_rolled_back and error.rule_ids):
+        return bool(error.rule_ids) and {*error.rule_ids} <= _PASSING_RULES
+    if was_rolled_back and EXIT_CODES.get(str(last_step.get("code"))) in _LASTING:
+        return False
+    return error.exit_code not in _LASTING and error.code != "journal_damaged"

@@ -108,13 +108,19 @@ def why_too_soon(session: Session, observed: Observation, node: int | None) -> s
     needed = f"node {node} needed a rebuild less than {human_seconds(interval_s)} ago, in"
     if attempts and ClusterClock(session.client).now() - attempts[-1].at < dt.timedelta(seconds=interval_s):
         return f"{needed} {attempts[-1]}, so check its disk and memory first"
+    recorded = {one.run for one in attempts}
     for run in read_runs():
-        is_of_node = (run.began.cluster_id, run.began.node) == (observed.cluster_id, node)
-        is_unrecorded = is_of_node and run.outcome in {"done", "undone"} and all(one.run != run.run_id for one in attempts)
-        is_attempt = is_unrecorded and run.progress.facts.get("is_attempt")
-        if is_attempt and abs(time.time() - run.path.stat().st_mtime) < interval_s:
+        if run.run_id in recorded or not _is_ended_attempt(run, observed.cluster_id, node):
+            continue
+        if abs(time.time() - run.path.stat().st_mtime) < interval_s:
             return f"{needed} run {run.run_id}, so check its disk and memory first"
     return ""
+
+
+def _is_ended_attempt(run: RunFile, cluster_id: str, node: int | None) -> bool:
+    """Return whether a run has tried to repair the node, and was finished or rolled back."""
+    is_of_node = run.began.cluster_id == cluster_id and run.began.node == node
+    return is_of_node and run.outcome in {"done", "undone"} and bool(run.progress.facts.get("is_attempt"))
 
 
 def open_run(session: Session, observed: Observation) -> str | None:
@@ -125,8 +131,9 @@ def open_run(session: Session, observed: Observation) -> str | None:
 def remember(session: Session, entry: PastRun) -> None:
     """Add an entry, or replace the earlier entry of the same run. A failure is only a warning."""
     try:
-        entries = _read(session, "linearizable")
-        value = msgspec.json.encode([*(one for one in entries if one.run != entry.run), entry][-_KEPT:])
+        entries = [one for one in _read(session, "linearizable") if one.run != entry.run]
+        entries.append(entry)
+        value = msgspec.json.encode(entries[-_KEPT:])
         session.client.kv_put(PAST_RUNS_KEY, value, revision=None, create=False, request_id=secrets.token_hex(16))
     except CtlError as error:
         session.output.warn(

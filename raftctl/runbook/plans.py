@@ -12,7 +12,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.tables import Tone
-from raftctl.runbook.framework import Plan, Run, Runbook, Step
+from raftctl.runbook.framework import Plan, Rules, Run, Runbook, Step
 from raftctl.session import Session
 from raftctl.text import printable
 
@@ -28,7 +28,9 @@ def steps_left(run: Run, *, undo: bool) -> list[Step]:
 
 def sentences(steps: Sequence[Step], *, undo: bool) -> list[str]:
     """Return steps as a plan lists them."""
-    return [printable(f"roll back: {step.title}" if undo else step.title[:1].lower() + step.title[1:]) for step in steps]
+    if undo:
+        return [printable(f"roll back: {step.title}") for step in steps]
+    return [printable(step.title[:1].lower() + step.title[1:]) for step in steps]
 
 
 def may_refuse(run: Run, observed: Observation, step: Step) -> bool:
@@ -37,9 +39,10 @@ def may_refuse(run: Run, observed: Observation, step: Step) -> bool:
     A run that keeps a node stopped is never refused. The cluster may need that node, and only the rollback
     that follows a failed rule starts the node.
     """
-    nodes = [*step.nodes, *([] if run.runbook.node is None else [run.runbook.node])]
-    is_stopping = any(one.driver and run.has_begun(one.name) for one in run.runbook.steps())
-    return not run.progress.undoing and (not is_stopping or all(map(observed.runs, nodes)))
+    if run.progress.undoing:
+        return False
+    has_used_driver = any(one.driver and run.has_begun(one.name) for one in run.runbook.steps())
+    return not has_used_driver or all(observed.runs(node) for node in run.nodes_of(step))
 
 
 def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
@@ -52,31 +55,45 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
     observed = run.client.observe()
     findings: dict[str, Finding] = {}
     for step in steps:
-        rules = step.undo_rules if undo else step.rules
-        decides = not undo and step is steps[0] and may_refuse(run, observed, step)
-        try:
-            found = () if rules is None else run.judge(rules) if decides else run.overridden(rules(run, observed))
-        except CtlError:
-            if decides:
-                raise
-            continue  # the rules of a later step are checked when that step begins
+        if not undo and step is steps[0] and may_refuse(run, observed, step):
+            found = run.judge(step.rules) if step.rules is not None else []
+        else:
+            found = _as_warnings(run, observed, step.undo_rules if undo else step.rules)
         for one in found:
-            findings.setdefault(one.rule, one if decides else one.as_warning())
-    notes = ["the checks are repeated before each step"]
-    if why := run.runbook.why_final(run):
-        notes = [f"a rollback is no longer possible, because {why}", *([] if undo else notes)]
-        steps = [] if undo else steps
-    elif not undo:
-        notes[0] += ", and a failure rolls the run back if that is still possible"
+            findings.setdefault(one.rule, one)
+    why_final = run.runbook.why_final(run)
+    if undo and why_final:
+        steps = []
     return Plan(
         cluster=run.runbook.state.cluster or observed.cluster,
         what=what,
         findings=[*findings.values()],
         steps=sentences(steps, undo=undo),
-        notes=notes,
+        notes=_notes(why_final, undo=undo),
         tier=tier,
         node=run.runbook.node,
     )
+
+
+def _as_warnings(run: Run, observed: Observation, rules: Rules | None) -> list[Finding]:
+    """Return the findings of rules that cannot refuse the plan."""
+    if rules is None:
+        return []
+    try:
+        found = run.overridden(rules(run, observed))
+    except CtlError:
+        return []  # the rules are checked again when their step begins
+    return [one.as_warning() for one in found]
+
+
+def _notes(why_final: str, *, undo: bool) -> list[str]:
+    repeated = "the checks are repeated before each step"
+    if why_final:
+        final = f"a rollback is no longer possible, because {why_final}"
+        return [final] if undo else [final, repeated]
+    if undo:
+        return [repeated]
+    return [f"{repeated}, and a failure rolls the run back if that is still possible"]
 
 
 def announce_plan(session: Session, plan: Plan) -> None:

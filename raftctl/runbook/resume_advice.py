@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.advice import NOT_YET
+from raftctl.checks.findings import Finding
 from raftctl.checks.runs import finishes_alone
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
-from raftctl.runbook.framework import Run
+from raftctl.runbook.framework import Run, Step
 from raftctl.runbook.journal import RunFile, either
 from raftctl.runbook.plans import may_refuse, steps_left
 from raftctl.runbook.registry import runbook_of
@@ -27,17 +30,30 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
     if not file.next_commands:
         return see("runs show", file.run_id)
     resume, *abort = file.next_commands
-    overrides = file.began.overrides
     try:
-        runbook = runbook_of(file.began)
-        run = Run(session, runbook, file.progress, overrides)
+        run = Run(session, runbook_of(file.began), file.progress, file.began.overrides)
         steps = steps_left(run, undo=run.progress.undoing)
-        rules = steps[0].rules if steps and may_refuse(run, observed, steps[0]) else None
-        failed = [one for one in run.overridden(rules(run, observed) if rules else ()) if one.verdict.refuses]
+        failed = _refusals(run, observed, steps[0]) if steps else []
     except CtlError:
         return either("", file.next_commands)
     if failed:
         return Advice(resume, f"{NOT_YET}: {failed[0].measured}", *(Advice("to roll it back", one) for one in abort))
-    asks = any(step.driver in {"manual", "kubeadm"} for step in steps)
-    is_automatic = isinstance(runbook.command, Command) and finishes_alone(runbook.command) and not asks and not overrides
-    return either("", [resume.automatic() if is_automatic else resume, *abort])
+    if _needs_no_operator(run, steps):
+        resume = resume.automatic()
+    return either("", [resume, *abort])
+
+
+def _refusals(run: Run, observed: Observation, next_step: Step) -> list[Finding]:
+    """Return the rules that would refuse to resume the run."""
+    if not may_refuse(run, observed, next_step) or next_step.rules is None:
+        return []
+    return [one for one in run.overridden(next_step.rules(run, observed)) if one.verdict.refuses]
+
+
+def _needs_no_operator(run: Run, steps: Sequence[Step]) -> bool:
+    """Return whether `doctor --fix` may resume a run with these remaining steps."""
+    asks_a_person = any(step.driver in {"manual", "kubeadm"} for step in steps)
+    if asks_a_person or run.overrides:
+        return False
+    command = run.runbook.command
+    return isinstance(command, Command) and finishes_alone(command)

@@ -64,6 +64,14 @@ _FINISHED_ELSEWHERE: Final = "finished_elsewhere"
 _TAKEN_OVER: Final = "taken_over"
 """Outcomes of a run whose work another run has finished, or has continued."""
 
+
+class _Ending(NamedTuple):
+    """How a run ends that another run has made needless: one of these outcomes, and a sentence about it."""
+
+    outcome: str
+    message: str
+
+
 # -- start -----------------------------------------------------------------------------------------
 
 
@@ -90,16 +98,23 @@ def decide(
         holds: Whether the result of a finished run would still hold.
         resumable: The dead runs that the command can continue in their own journals.
     """
-    successors = {run_id: successor_of(run_id, past) for run_id in dead}
-    left = [run_id for run_id, successor in successors.items() if successor is None]
-    for run_id, successor in successors.items():
-        if holds and successor is not None and successor.outcome == "done":
+    left = []
+    for run_id in dead:
+        successor = successor_of(run_id, past)
+        if successor is None:
+            left.append(run_id)
+        elif holds and successor.outcome == "done":
             return Course.NOTHING, successor.run, successor.what_became_of(run_id)
-    if left and left[0] in resumable:
-        return Course.RESUME, left[0], ""
-    if left:  # a runbook that replaces the cluster judges unfinished runs by its own rules
-        return (Course.START, "", "") if runbook.replaces_cluster else (Course.TAKE_OVER, left[0], "")
-    done = [one for one in past if (one.goal, one.outcome) == (runbook.goal, "done")]
+
+    if left:
+        latest = left[0]
+        if latest in resumable:
+            return Course.RESUME, latest, ""
+        if runbook.replaces_cluster:  # such a runbook judges unfinished runs by its own rules
+            return Course.START, "", ""
+        return Course.TAKE_OVER, latest, ""
+
+    done = [one for one in past if one.goal == runbook.goal and one.outcome == "done"]
     if holds and runbook.happens_once and done:
         return Course.NOTHING, done[-1].run, f"{runbook.title} was already done by {done[-1]}"
     return Course.START, "", ""
@@ -121,24 +136,28 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
     """
     with reporting(session, runbook):
         dead, observed, past = found or dead_runs(session, runbook)
-        for file in () if session.flags.dry_run else dead:
-            if (successor := successor_of(file.run_id, past)) is not None:
-                _close(file.run_id, *_ending_by(successor, file.run_id))
-        left = not_taken_over(dead, past)
+        if not session.flags.dry_run:
+            _close_taken_over(dead, past)
         session.members_before_run = dead[0].began.addresses if dead else {}
-        resumable = [file.run_id for file in left[:1] if _can_be_resumed_by(session, runbook, observed, file)]
+
+        left = not_taken_over(dead, past)
+        resumable = []
+        if left and _can_be_resumed_by(session, runbook, observed, left[0]):
+            resumable.append(left[0].run_id)
         holds = bool(past) and runbook.still_holds(observed)
         course, run_id, why = decide(runbook, [file.run_id for file in dead], past, holds=holds, resumable=resumable)
-        replaced = left if course is Course.TAKE_OVER else []
+
         if course is Course.NOTHING:
-            held = None if session.flags.dry_run else visible_lock(session, observed)
-            if held is not None and held.holder.run == run_id:
-                release_finished(session.client, held)
+            if not session.flags.dry_run:
+                _release_lock_of(session, observed, run_id)
             _show_unchanged(session, runbook, observed.cluster, run_id, why)
         elif course is Course.RESUME:
             _go_on(session, run_id, undo=False, typed=runbook)
-        elif (planned := approve(session, runbook, replaced)) is not None:
-            _begin(session, runbook, planned, [file.run_id for file in replaced])
+        else:
+            replaced = left if course is Course.TAKE_OVER else []
+            planned = approve(session, runbook, replaced)
+            if planned is not None:
+                _begin(session, runbook, planned, [file.run_id for file in replaced])
 
 
 def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
@@ -165,8 +184,23 @@ def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by
     return (observed.cluster, observed.cluster_id) == (file.began.cluster, file.began.cluster_id)
 
 
-def _ending_by(successor: PastRun, run_id: str) -> tuple[str, str]:
-    return _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER, successor.what_became_of(run_id)
+def _close_taken_over(dead: Sequence[RunFile], past: Sequence[PastRun]) -> None:
+    """End the journals of the dead runs that another run has taken over."""
+    for file in dead:
+        if (successor := successor_of(file.run_id, past)) is not None:
+            _close(file.run_id, _ending_by(successor, file.run_id))
+
+
+def _ending_by(successor: PastRun, run_id: str) -> _Ending:
+    outcome = _FINISHED_ELSEWHERE if successor.outcome == "done" else _TAKEN_OVER
+    return _Ending(outcome, successor.what_became_of(run_id))
+
+
+def _release_lock_of(session: Session, observed: Observation, finished_run: str) -> None:
+    """Release the cluster's lock if a run that has finished still holds it."""
+    held = visible_lock(session, observed)
+    if held is not None and held.holder.run == finished_run:
+        release_finished(session.client, held)
 
 
 def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation, file: RunFile) -> bool:
@@ -174,13 +208,17 @@ def _can_be_resumed_by(session: Session, runbook: Runbook, observed: Observation
 
     The command must have the run's parameters, and must keep the run's finished steps.
     """
-    progress, begun = file.progress, runbook_of(file.began)  # a runbook adds the parameters that older journals lack
-    any_limit = {"timeout_s": None, "has_timeout": None}
-    ours, theirs = (msgspec.json.decode(msgspec.json.encode(one.params)) | any_limit for one in (runbook, begun))
-    if not progress.begun or ours != theirs:
+    progress = file.progress
+    recorded = runbook_of(file.began)  # a runbook adds the parameters that older journals lack
+    if not progress.begun or _params_without_timeout(runbook) != _params_without_timeout(recorded):
         return False
     kept = runbook.inherit(session, observed, file.progress)
     return kept is not None and kept.done == progress.done
+
+
+def _params_without_timeout(runbook: Runbook) -> dict[str, object]:
+    params: dict[str, object] = msgspec.json.decode(msgspec.json.encode(runbook.params))
+    return params | {"timeout_s": None, "has_timeout": None}
 
 
 def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned | None:
@@ -188,29 +226,35 @@ def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plann
 
     `own` has this machine's dead runs with the same goal, which the new run replaces.
     """
-    observed, plan, earlier, took_over = planned = _planned(session, runbook, own)
+    planned = _planned(session, runbook, own)
+    observed = planned.observed
+    plan = planned.plan
     if session.explains:
         explain_runbook(session, observed, runbook, plan)
         return None
-    if runbook.rebuilds and earlier is None and (why := why_too_soon(session, observed, runbook.node)):
-        raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
-    other = current_run(session, observed) if earlier is None else None
-    stopped = None if other is None or other.running or other.id in took_over else other
+
+    other = None
+    if planned.earlier is None:
+        if runbook.rebuilds and (why := why_too_soon(session, observed, runbook.node)):
+            raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
+        other = current_run(session, observed)
     if session.flags.dry_run and refusal(plan.findings, plan.what) is None:
-        progress = msgspec.structs.replace(earlier.progress if earlier else RunProgress(), facts=_facts_of(planned))
-        run = Run(session, runbook, progress, session.flags.override)
-        plan = msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(run)])
+        plan = _with_broken_tools(_imagined_run(session, runbook, planned), plan)
     error = refusal(plan.findings, plan.what)
+
+    stopped = _if_stopped(other, planned)
     if error is None and stopped is not None:
         session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
     if session.flags.dry_run:
         show_plan(session, runbook, plan)
-    _check_role(session, runbook, observed, plan.what)
-    if not session.flags.dry_run:
+        _check_role(session, runbook, observed, plan.what)
+    else:
+        _check_role(session, runbook, observed, plan.what)
         announce_plan(session, plan)
+
     if error is not None:
         error = naming_unfinished(_brief_refusal(session, error, plan), open_runs(session, observed), _to_finish(stopped))
-        other_run = earlier.lock.holder.run if earlier is not None else other and other.id
+        other_run = _id_of_other_run(other, planned)
         error.fields = {"other_run": other_run} if other_run else {}
         raise error
     if session.flags.dry_run:
@@ -220,10 +264,32 @@ def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plann
     return planned
 
 
+def _if_stopped(other: RunSummary | None, planned: Planned) -> RunSummary | None:
+    """Return the cluster's current run if that run has stopped, and the plan does not take it over."""
+    if other is None or other.running or other.id in planned.took_over:
+        return None
+    return other
+
+
+def _id_of_other_run(other: RunSummary | None, planned: Planned) -> str | None:
+    """Return the id of the run that the plan continues, or else of the cluster's current run."""
+    if planned.earlier is not None:
+        return planned.earlier.lock.holder.run
+    return other.id if other is not None else None
+
+
+def _imagined_run(session: Session, runbook: Runbook, planned: Planned) -> Run:
+    """Return the run that a plan would begin, without a journal and a lock."""
+    inherited = planned.earlier.progress if planned.earlier else RunProgress()
+    progress = msgspec.structs.replace(inherited, facts=_facts_of(planned))
+    return Run(session, runbook, progress, session.flags.override)
+
+
 def _facts_of(planned: Planned) -> Facts:
     """Return the facts with which a run begins."""
-    facts = facts_of(planned.plan.state) if planned.plan.state is not None else {}
-    return facts | (planned.earlier.progress.facts if planned.earlier is not None else {})
+    of_plan = facts_of(planned.plan.state) if planned.plan.state is not None else {}
+    inherited = planned.earlier.progress.facts if planned.earlier is not None else {}
+    return of_plan | inherited
 
 
 def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[str]) -> None:
@@ -233,11 +299,14 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
     with closing(journal):
-        finishes = earlier.lock.holder if earlier else None
         facts = _facts_of(planned)
-        facts |= {"took_over": took_over} if took_over else {}
-        facts |= {"repairs": True} if _is_repair(session, runbook, observed) else {}
-        lock = _lock_type(runbook, facts, observed)(session.client, journal.run_id, runbook.name, finishes, dead)
+        if took_over:
+            facts["took_over"] = took_over
+        if _is_repair(session, runbook, observed):
+            facts["repairs"] = True
+        finishes = earlier.lock.holder if earlier else None
+        lock_type = _lock_type(runbook, facts, observed)
+        lock = lock_type(session.client, journal.run_id, runbook.name, finishes, dead)
         run = Run(session, runbook, RunProgress(facts), session.flags.override, journal, lock)
         run.write("run_begun", **msgspec.structs.asdict(_began(run, planned)))
         if earlier is not None:
@@ -287,7 +356,9 @@ def _is_repair(session: Session, runbook: Runbook, observed: Observation) -> boo
 
 
 def _to_finish(stopped: RunSummary | None) -> Advice:
-    return Advice(printable(stopped.text), Advice("to finish it", command_of(stopped.command))) if stopped else NO_ADVICE
+    if stopped is None:
+        return NO_ADVICE
+    return Advice(printable(stopped.text), Advice("to finish it", command_of(stopped.command)))
 
 
 def _inherit(run: Run, earlier: Takeover) -> None:
@@ -307,17 +378,17 @@ def _inherit(run: Run, earlier: Takeover) -> None:
 def _take_over(run: Run) -> None:
     """Close the runs that this run has taken over, so that no machine resumes them."""
     for run_id in run.state.took_over:
-        _close(run_id, _TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}")
+        _close(run_id, _Ending(_TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}"))
     run.remember()
 
 
-def _close(run_id: str, outcome: str, message: str) -> None:
+def _close(run_id: str, ending: _Ending) -> None:
     """End the journal of a run, if it is on this machine, unfinished, and not in use."""
     with suppress(CtlError):
         journal, file = Journal.reopen(run_id)
         with closing(journal):
             if file.outcome in RESUMABLE:
-                journal.write("run_ended", outcome=outcome, exit_code=0, message=message)
+                journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
 
 
 def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned:
@@ -329,48 +400,55 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
     settling = None
     starting = Starting(session)
     with_full_timeout = False
-    seen = session.seen  # the command has just polled
     last: Planned | None = None
     while True:
-        try:
-            observed = seen or _observe(session, runbook, last.observed if last else None, fully=with_full_timeout)
-        except CtlError as error:
-            may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
-            if not may_start or not starting.again():
-                raise
-            continue
-        seen = None
+        if last is None:  # the command may have just polled
+            observed = session.seen or _observe(session, runbook, starting, None, fully=with_full_timeout)
+        else:
+            observed = _observe(session, runbook, starting, last.observed, fully=with_full_timeout)
         planned = _round(session, runbook, observed, last, own)
-        if planned is last:
+        failed = [item for item in planned.plan.findings if item.verdict.refuses]
+        if planned is last or not failed or session.deadline.is_over:
             return planned
         last = planned
-        failed = {item.rule for item in last.plan.findings if item.verdict.refuses}
+
         # If no node of raft_engine has answered, the poll has already waited for the full timeout.
-        with_full_timeout |= not observed.statuses and session.settings.engine is not Engine.ETCD
-        is_unsure = not with_full_timeout and any(node.status is None for node in observed.nodes)
-        if not failed or session.deadline.is_over or (session.flags.dry_run and not is_unsure):
-            return last
-        if is_unsure:
+        if not observed.statuses and session.settings.engine is not Engine.ETCD:
+            with_full_timeout = True
+        if not with_full_timeout and any(node.status is None for node in observed.nodes):
             with_full_timeout = True
             continue
+        if session.flags.dry_run:
+            return planned
+
+        rules = {item.rule for item in failed}
         settling = settling or Settling(session, observed)
-        if failed <= TRANSIENT_RULES and settling.again(observed):
+        if rules <= TRANSIENT_RULES and settling.again(observed):
             continue
-        missing = "; ".join(item.measured for item in last.plan.findings if item.verdict.refuses)
-        if not failed <= runbook.awaits or not starting.again(f": {missing}"):
-            return last
+        missing = "; ".join(item.measured for item in failed)
+        if rules <= runbook.awaits and starting.again(f": {missing}"):
+            continue
+        return planned
 
 
-def _observe(session: Session, runbook: Runbook, last: Observation | None, *, fully: bool) -> Observation:
-    """Poll all nodes.
+def _observe(
+    session: Session, runbook: Runbook, starting: Starting, last: Observation | None, *, fully: bool
+) -> Observation:
+    """Poll all nodes. If none answers, a runbook that awaits starting nodes polls again while `starting` has time.
 
     Raises:
         CtlError: No node answers, and the runbook needs a node that answers.
     """
     slow = ALL_NODES if fully else ()
-    if not runbook.needs_nodes:
-        return session.unless_cut_short(session.client.observe(full_timeout_for=slow), last)
-    return session.observe(full_timeout_for=slow, last=last)
+    while True:
+        try:
+            if runbook.needs_nodes:
+                return session.observe(full_timeout_for=slow, last=last)
+            return session.unless_cut_short(session.client.observe(full_timeout_for=slow), last)
+        except CtlError as error:
+            may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
+            if not may_start or not starting.again():
+                raise
 
 
 def _round(
@@ -386,10 +464,13 @@ def _round(
         if last is not None and session.deadline.is_over:
             return last
         run = current_run(session, observed)
-        other = None if run is None or run.running or run.command == str(runbook.command) else run
-        raise naming_unfinished(error, open_runs(session, observed), _to_finish(other)) from error
+        is_in_the_way = run is not None and not run.running and run.command != str(runbook.command)
+        advice = _to_finish(run) if is_in_the_way else NO_ADVICE
+        raise naming_unfinished(error, open_runs(session, observed), advice) from error
     is_refused = any(item.verdict.refuses for item in planned.plan.findings)
-    return last if last is not None and is_refused and session.deadline.is_over else planned
+    if last is not None and is_refused and session.deadline.is_over:
+        return last
+    return planned
 
 
 def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
@@ -408,14 +489,20 @@ def _began(run: Run, planned: Planned) -> RunBegun:
     """Return the first record of the journal."""
     session = run.session
     plan = planned.plan
+    members = []
+    addresses = {}
+    if session.seen:
+        members = [node.management for node in session.seen.nodes if node.status is not None]
+        if session.settings.engine is not Engine.ETCD:
+            addresses = addresses_in(session.seen)
     return RunBegun(
         command=run.runbook.name,
         params=msgspec.to_builtins(run.runbook.params, str_keys=True),
         cluster=plan.cluster,
         context=session.settings.context_name,
         endpoints=list(session.settings.endpoints),
-        members=[node.management for node in (session.seen.nodes if session.seen else ()) if node.status is not None],
-        addresses=addresses_in(session.seen) if session.seen and session.settings.engine is not Engine.ETCD else {},
+        members=members,
+        addresses=addresses,
         node=plan.node,
         tier=plan.tier.value,
         reason=session.flags.reason,
@@ -439,10 +526,16 @@ def _try_tools(run: Run) -> None:
     enforce(_broken_tools(run), f"run {run.runbook.title}")
 
 
+def _with_broken_tools(run: Run, plan: Plan) -> Plan:
+    return msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(run)])
+
+
 def _broken_tools(run: Run) -> list[Finding]:
     """Try the tools of all remaining steps, and return the rule `tools-work` if it fails."""
+    if run.progress.undoing:
+        return []
     errors = []
-    for step in () if run.progress.undoing else steps_left(run, undo=False):
+    for step in steps_left(run, undo=False):
         try:
             with run.session.deadline.paused():
                 step.try_tools(run)
@@ -450,9 +543,11 @@ def _broken_tools(run: Run) -> list[Finding]:
             if error.exit_code is not ExitCode.ATTENTION:
                 raise
             errors.append(error)
+    if not errors:
+        return []
     measured = "; ".join(dict.fromkeys(error.message for error in errors))
     hint = Advice(*(error.hint for error in errors))
-    return [finding("tools-work", False, measured, "every driver can do its work", hint=hint)] if errors else []
+    return [finding("tools-work", False, measured, "every driver can do its work", hint=hint)]
 
 
 def _execute(run: Run, journal: Journal, lock: ClusterLock) -> None:
@@ -536,43 +631,55 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     if file.outcome not in RESUMABLE:
         _check_ended_as_asked(file, undo=undo)
     runbook = typed or runbook_of(file.began)
-    progress = file.progress
-    run = Run(session, runbook, progress, _overrides(session, file))
-    run.run_id, undo = file.run_id, undo or progress.undoing
-    what = _what(runbook, file, undo=undo)
-    cluster = file.began.cluster
-    left = sentences(steps_left(run, undo=undo), undo=undo) if file.next_commands else []
-    plan = Plan(cluster=cluster, what=what, findings=[], steps=left, tier=_tier(file), node=runbook.node)
-    observed = None
-    notes = [f"{file.run_id}: {file.outcome}", f"steps done: {', '.join(progress.done) or 'none'}"]
-    unreachable: CtlError | None = None
+    run = Run(session, runbook, file.progress, _overrides(session, file))
+    run.run_id = file.run_id
+    goes_back = undo or run.progress.undoing
+    what = _what(runbook, file, undo=goes_back)
+    plan = Plan(cluster=file.began.cluster, what=what, findings=[], steps=[], tier=_tier(file), node=runbook.node)
+    if not file.next_commands:
+        _show_rehearsal(run, file, plan)
+        return
+
+    # If the cluster does not answer, the steps are shown without their rules.
+    plan = msgspec.structs.replace(plan, steps=sentences(steps_left(run, undo=goes_back), undo=goes_back))
     try:
-        if file.next_commands:
-            observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
-            if ending := _ending_elsewhere(run, observed):
-                plan = msgspec.structs.replace(plan, steps=[f"close the run, because {ending[1]}"])
-                observed = None
-            else:
-                plan = rest_of(run, what, plan.tier, undo=undo)
-                if not undo:
-                    plan = msgspec.structs.replace(plan, findings=[*plan.findings, *_broken_tools(run)])
+        observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
+        ending = _ending_elsewhere(run, observed)
+        if ending is None:
+            plan = rest_of(run, what, plan.tier, undo=goes_back)
+            if not goes_back:
+                plan = _with_broken_tools(run, plan)
     except CtlError as error:
-        if error.exit_code is not ExitCode.UNREACHABLE:
-            raise
-        session.output.warn("cannot run the checks of the remaining steps")
-        unreachable = error
-    notes += [printable(f"the runbook runs: {command}") for command in runbook.commands(cluster)]
-    steps = {
-        f"steps_{end}": [one["step"] for one in file.records if one["event"] == f"step_{end}"] for end in ("begun", "done")
+        if error.exit_code is ExitCode.UNREACHABLE:
+            session.output.warn("cannot run the checks of the remaining steps")
+            _show_rehearsal(run, file, plan)
+        raise
+
+    if ending is not None:
+        _show_rehearsal(run, file, msgspec.structs.replace(plan, steps=[f"close the run, because {ending.message}"]))
+        return
+    _show_rehearsal(run, file, plan)
+    _check_role(session, runbook, observed, what)
+    _check_rest(run, plan)
+
+
+def _show_rehearsal(run: Run, file: RunFile, plan: Plan) -> None:
+    """Print the plan of the remaining steps, together with what the journal says about the run."""
+    notes = [
+        f"{file.run_id}: {file.outcome}",
+        f"steps done: {', '.join(run.progress.done) or 'none'}",
+        *(printable(f"the runbook runs: {command}") for command in run.runbook.commands(file.began.cluster)),
+        *plan.notes,
+    ]
+    fields = {
+        "run": file.run_id,
+        "outcome": file.outcome,
+        "steps_begun": [record["step"] for record in file.records if record["event"] == "step_begun"],
+        "steps_done": [record["step"] for record in file.records if record["event"] == "step_done"],
+        "next": file.next_commands,
     }
-    more = {"run": file.run_id, "outcome": file.outcome, **steps}
-    plan = msgspec.structs.replace(plan, notes=[*notes, *plan.notes], has_work=bool(file.next_commands))
-    show_plan(session, runbook, plan, more | {"next": file.next_commands})
-    if unreachable is not None:
-        raise unreachable
-    if observed is not None:
-        _check_role(session, runbook, observed, what)
-        _check_rest(run, plan)
+    plan = msgspec.structs.replace(plan, notes=notes, has_work=bool(file.next_commands))
+    show_plan(run.session, run.runbook, plan, fields)
 
 
 def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None = None) -> None:
@@ -595,19 +702,21 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         lock_type = _lock_type(runbook, file.progress.facts, Observation(nodes=()))
         if file.outcome not in RESUMABLE:
             lock_type(session.client, journal.run_id, runbook.name).release_leftover()
-            _is_over(session, runbook, journal, file, undo=undo)
+            _report_ended(session, runbook, journal, file, undo=undo)
             return
+
         observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
         session.members_before_run = file.began.addresses
         progress = file.progress
         lock = lock_type(session.client, journal.run_id, runbook.name, None, progress.facts.get("took_over", ()))
         run = Run(session, runbook, progress, _overrides(session, file), journal, lock)
         _check_steps(run, file)
-        if ending := _ending_elsewhere(run, observed):
-            journal.write("run_ended", outcome=ending[0], exit_code=0, message=ending[1])
+        if (ending := _ending_elsewhere(run, observed)) is not None:
+            journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
             lock.release_leftover()
-            _is_over(session, runbook, journal, find_run(run_id), undo=undo)
+            _report_ended(session, runbook, journal, find_run(run_id), undo=undo)
             return
+
         goes_back = undo or progress.undoing
         plan = rest_of(run, _what(runbook, file, undo=goes_back), _tier(file), undo=goes_back)
         _check_role(session, runbook, observed, plan.what)
@@ -617,6 +726,7 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
             session.confirm(plan.tier, plan.what, plan.cluster)
         if not goes_back:
             _try_tools(run)
+
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=goes_back)
@@ -640,13 +750,14 @@ def _what(runbook: Runbook, file: RunFile, *, undo: bool) -> str:
     return printable(f"{verb} {runbook.title} on cluster {file.began.cluster} (run {file.run_id})")
 
 
-def _ending_elsewhere(run: Run, observed: Observation) -> tuple[str, str] | None:
-    """Return the outcome of a run whose work another run has taken over, and a sentence that describes the outcome."""
-    successor = successor_of(run.run_id, visible_past_runs(run.session, observed) if observed.statuses else [])
+def _ending_elsewhere(run: Run, observed: Observation) -> _Ending | None:
+    """Return how a run ends whose work another run has done or taken over, or None if the work is still its own."""
+    past = visible_past_runs(run.session, observed) if observed.statuses else []
+    successor = successor_of(run.run_id, past)
     if successor is not None:
         return _ending_by(successor, run.run_id)
     why = run.runbook.why_needless(run, observed)
-    return (_FINISHED_ELSEWHERE, f"{why} since run {run.run_id} began") if why else None
+    return _Ending(_FINISHED_ELSEWHERE, f"{why} since run {run.run_id} began") if why else None
 
 
 def _check_rest(run: Run, plan: Plan) -> None:
@@ -660,7 +771,7 @@ def _check_rest(run: Run, plan: Plan) -> None:
         raise _brief_refusal(run.session, error, plan)
 
 
-def _is_over(session: Session, runbook: Runbook, journal: Journal, file: RunFile, *, undo: bool) -> None:
+def _report_ended(session: Session, runbook: Runbook, journal: Journal, file: RunFile, *, undo: bool) -> None:
     """Report that the run has ended. Write the receipt if a crash kept the run from writing it."""
     _check_ended_as_asked(file, undo=undo)
     if undo:
@@ -715,10 +826,10 @@ def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observa
     session.check_name(observed.cluster)
     wanted = file.began.cluster
     if not _is_of_cluster(session, file, observed, by_name=False):
+        found = "another cluster of that name" if observed.cluster == wanted else repr(observed.cluster)
         raise CtlError(
             "refused",
-            f"run {file.run_id} belongs to cluster {wanted!r}, but this is "
-            f"{'another cluster of that name' if observed.cluster == wanted else repr(observed.cluster)}",
+            f"run {file.run_id} belongs to cluster {wanted!r}, but this is {found}",
             unchanged=True,
             hint=f"choose the run's cluster with -c NAME, or -e {' -e '.join(file.began.endpoints)}",
             rule_ids=["same-cluster"],
@@ -747,15 +858,15 @@ def _why_undone(file: RunFile) -> str:
 
 def _undo(run: Run, lock: ClusterLock, journal: Journal, *, why: str | None) -> None:
     """Undo a run on request if `why` is None. Otherwise finish the undo of a failed run, and raise the failure."""
-    what, cause = (
-        ("the run was aborted", AS_REQUESTED) if why is None else ("finished the rollback of a run that had failed", why)
-    )
     with _releasing(run, journal, lock):
         signals.ignore_all()
-        ended = run.back(what, CtlError("aborted", cause))
-        if ended.code == "undone" and why is not None:
-            ended.add_hint("to start again", run.runbook.command)
-        if ended.code != "undone" or why is not None:
+        if why is not None:
+            ended = run.back("finished the rollback of a run that had failed", CtlError("aborted", why))
+            if ended.code == "undone":
+                ended.add_hint("to start again", run.runbook.command)
+            raise ended
+        ended = run.back("the run was aborted", CtlError("aborted", AS_REQUESTED))
+        if ended.code != "undone":
             raise ended
         run.remember("undone")
     _show_undone(run.session, journal, ended.message)

@@ -30,6 +30,7 @@ from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, unknown, with_overrides
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.runs import command_of
+from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.errors import ignoring
 from raftctl.output.prompt import Tier
@@ -169,7 +170,9 @@ def _finishing(
         broken |= _NEED_A_QUORUM
     run = Run(session, runbook, progress)
     left = steps_left(run, undo=progress.undoing)
-    kept = [item for item in (fresh.findings if fresh else ()) if item.rule not in broken]
+    kept = []
+    if fresh is not None:
+        kept = [item for item in fresh.findings if item.rule not in broken]
     findings = [*kept, *_same_driver(runbook, observed, stage, left), lock]
     rules = {item.rule for item in findings}
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
@@ -190,24 +193,33 @@ def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Se
     The finding is a refusal if the new driver cannot continue from the node's state. Otherwise it is a
     warning.
     """
-    changed: dict[int, Step] = {}
+    first_changed: dict[int, Step] = {}
     for step in left:
-        if step.driver and stage.drivers.get(step.name, step.driver) != step.driver:
-            changed.setdefault(runbook.node or step.nodes[0], step)
+        if step.driver and step.name in stage.drivers and stage.drivers[step.name] != step.driver:
+            first_changed.setdefault(runbook.node or step.nodes[0], step)
     found = []
-    for node, step in changed.items():
+    for node, step in first_changed.items():
         was = printable(stage.drivers[step.name])
-        status = observed.status(node)
-        why = ""
-        if step.driver == "http" and status is None:
-            why = ", which cannot start a process that is down"
-        elif was == "http" and status is not None and status.stopped and (stage.progress.undoing or not step.stops):
-            why = ", which cannot continue while the engine is stopped inside its process"
-        measured = f"the run used the driver {was} for node {node}, but this command uses {step.driver}{why}"
+        obstacle = _why_driver_cannot_continue(step, was, observed.status(node), undoing=stage.progress.undoing)
+        measured = f"the run used the driver {was} for node {node}, but this command uses {step.driver}"
+        if obstacle:
+            measured += f", which {obstacle}"
         hint = _with_driver(runbook, stage, node, was)
-        found.append(finding("same-driver", not why, measured, "the same driver as before", hint=hint))
-    refused = [item for item in found if item.verdict.refuses]
-    return refused[:1] or [msgspec.structs.replace(item, verdict=Verdict.WARN) for item in found[:1]]
+        found.append(finding("same-driver", not obstacle, measured, "the same driver as before", hint=hint))
+    for item in found:
+        if item.verdict.refuses:
+            return [item]
+    return [msgspec.structs.replace(found[0], verdict=Verdict.WARN)] if found else []
+
+
+def _why_driver_cannot_continue(step: Step, earlier_driver: str, status: NodeStatus | None, *, undoing: bool) -> str:
+    """Return what the step's driver cannot do for a node with this status, or an empty string."""
+    if status is None:
+        return "cannot start a process that is down" if step.driver == "http" else ""
+    stops_process_first = step.stops and not undoing
+    if earlier_driver == "http" and status.stopped and not stops_process_first:
+        return "cannot continue while the engine is stopped inside its process"
+    return ""
 
 
 def _with_driver(runbook: Runbook, stage: Stage, node: int, driver: str) -> Advice:
