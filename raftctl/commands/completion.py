@@ -28,6 +28,8 @@ def completion(session: Session, shell: Annotated[Shell, argument("SHELL", "bash
     In ~/.zshrc, after compinit: `source <(raftctl completion zsh)`
 
     In ~/.config/fish/config.fish: `raftctl completion fish | source`
+
+    In PowerShell's $PROFILE: `raftctl completion powershell | Out-String | iex`
     """
     text = script(shell.value)
     session.output.show(
