@@ -149,9 +149,17 @@ def deliver(
         if (came := calls.next(within_s=1.0)) is None:
             while_waiting()
         else:
-            answers[came[0]] = came[1]
-    reports = {node: one for node in requests if isinstance(one := answers[node], Report)}
-    return reports, {node: one for node in requests if isinstance(one := answers[node], CtlError)}
+            node, answer = came
+            answers[node] = answer
+    reports = {}
+    errors = {}
+    for node in requests:
+        answer = answers[node]
+        if isinstance(answer, Report):
+            reports[node] = answer
+        else:
+            errors[node] = answer
+    return reports, errors
 
 
 def _sources() -> dict[str, str]:

@@ -7,7 +7,7 @@ from contextlib import closing
 from raft_engine.common.certificates import utc
 from raft_engine.common.installer.machine import Report
 from raft_engine.common.token_lines import tag_of
-from raftctl.cluster.models import NodeSettings
+from raftctl.cluster.models import NodeSettings, NodeStatus
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
 from raftctl.errors import CtlError
 from raftctl.runbook.apply.gaps import how_to_get_key
@@ -37,14 +37,24 @@ def why_not_applied(session: Session, folder: CertificateFolder, node: int, url:
         return f"does not confirm the tokens of {folder.tokens_file}: {settings.message}"
     if alarm := next((alarm for alarm in status.alarms if alarm.code in _NOT_LOADED), None):
         return f"reports: {alarm.detail}"
-    own = certificates_in(path)[:1] if (path := folder.certificate(f"node-{node}")).exists() else ()
-    used = (*status.tls.authorities, status.tls.certificate) if status.tls else ()
-    authorities = certificates_in(folder.certificate("ca"))
-    wanted = {(one.subject, utc(one.not_before), utc(one.not_after)) for one in (*authorities, *own)}
-    if wanted != {(one.subject, one.not_before, one.not_after) for one in (used if own else used[:-1])}:
-        return "; ".join(filter(None, [f"does not use the certificates of {folder.path}", how_to_get_key(folder, node)]))
+    if not _uses_certificates(status, folder, node):
+        problem = f"does not use the certificates of {folder.path}"
+        remedy = how_to_get_key(folder, node)
+        return f"{problem}; {remedy}" if remedy else problem
     if report.needs_restart:
         return ""  # the caller reports that
     if names := outdated_settings(report, settings):
         return f"does not use the new {', '.join(names)}"
     return f"runs version {status.version}, not {report.version}" if status.version != report.version else ""
+
+
+def _uses_certificates(status: NodeStatus, folder: CertificateFolder, node: int) -> bool:
+    """Return whether a node reports the folder's authorities, and its own certificate if the folder has that."""
+    path = folder.certificate(f"node-{node}")
+    own = certificates_in(path)[:1] if path.exists() else ()
+    authorities = certificates_in(folder.certificate("ca"))
+    wanted = {(one.subject, utc(one.not_before), utc(one.not_after)) for one in (*authorities, *own)}
+    if status.tls is None:
+        return not wanted
+    used = [*status.tls.authorities, status.tls.certificate] if own else status.tls.authorities
+    return wanted == {(one.subject, one.not_before, one.not_after) for one in used}

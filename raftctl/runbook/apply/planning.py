@@ -140,7 +140,43 @@ class Survey:
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         reports = self.reports
-        state = msgspec.structs.replace(
+        state = self._planned_state()
+        findings = [
+            self._machines_ready(observed, forms=state.forms),
+            self._stays_revoked(),
+            *self._credentials_known(),
+            *backups_copied(reports, self.params.timers.get("backups")),
+            *settings_known(reports),
+            *no_downgrade(reports, state.cluster),
+        ]
+        before_restarts = self._sentences_before_restarts(state)
+
+        restart_rules, restarts = self._restarts(session, observed, lock_holder, state)
+        at_restart = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
+        postponed = {node: one.at_restart for node, one in reports.items() if node not in state.order}
+        for node, changes in at_restart.items():
+            state.changes[node] = [*reports[node].changes, *changes]
+
+        return Plan(
+            what=f"update the machines of cluster {state.cluster}",
+            findings=[*findings, *restart_rules],
+            steps=[
+                *before_restarts,
+                *_grouped("one at a time, at the restart of", at_restart),
+                *restarts,
+                "check that each node uses its version, settings, certificate and tokens",
+            ],
+            notes=[*ended_drains(observed, state.order), *_grouped("left for a later run on", postponed), *self._notes()],
+            tier=Tier.MODERATE if state.has_work else Tier.MILD,
+            has_work=state.has_work,
+            details={"differences": state.differences},
+            state=state,
+        )
+
+    def _planned_state(self) -> ApplyState:
+        """Return the state with which a run would begin, without the restarts."""
+        reports = self.reports
+        return msgspec.structs.replace(
             self.state,
             urls={node: self.state.urls[node] for node in reports},
             starts=[node for node, one in reports.items() if one.starts],
@@ -154,30 +190,16 @@ class Survey:
             broken=[node for node, one in reports.items() if one.is_broken],
             left={node: error.message for node, error in self.errors.items()},
         )
-        findings = [self._machines_ready(observed, forms=state.forms), self._stays_revoked()]
-        findings += [*self._credentials_known(), *backups_copied(reports, self.params.timers.get("backups"))]
-        findings += [*settings_known(reports), *no_downgrade(reports, state.cluster)]
+
+    def _sentences_before_restarts(self, state: ApplyState) -> list[Hint]:
         steps: list[Hint] = [f"here and on every node: keep {printable(label_of(one))}" for one in self.strays.kept]
         steps += [f"here and on every node: revoke {printable(label_of(one))}" for one in self.strays.revoked]
         steps += [self._token_sentence(name) for name in state.new_tokens]
         steps += _grouped("on", state.changes)
         steps += state.removals.sentences()
-        steps += [f"form the cluster with {node_list([*self.state.urls])}"] * state.forms
-        rules, restarts = self._restarts(session, observed, lock_holder, state)
-        waiting = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
-        steps += _grouped("one at a time, at the restart of", waiting)
-        state.changes |= {node: [*reports[node].changes, *lines] for node, lines in waiting.items()}
-        later = {node: one.at_restart for node, one in reports.items() if node not in state.order}
-        return Plan(
-            what=f"update the machines of cluster {state.cluster}",
-            findings=[*findings, *rules],
-            steps=[*steps, *restarts, "check that each node uses its version, settings, certificate and tokens"],
-            notes=[*ended_drains(observed, state.order), *_grouped("left for a later run on", later), *self._notes()],
-            tier=Tier.MODERATE if state.has_work else Tier.MILD,
-            has_work=state.has_work,
-            details={"differences": state.differences},
-            state=state,
-        )
+        if state.forms:
+            steps.append(f"form the cluster with {node_list([*self.state.urls])}")
+        return steps
 
     def _machines_ready(self, observed: Observation, *, forms: bool) -> Finding:
         errors = self.errors
@@ -186,19 +208,29 @@ class Survey:
         if forms and any(error.code in {"unreachable", "login_failed"} for error in errors.values()):
             hint = Advice(hint, "if a host is mistyped, run `cluster new` again with the right hosts")
         found = finding("machines-ready", not measured, measured or "all are ready", "every machine is ready", hint=hint)
-        is_optional = bool(errors) and errors.keys() <= {*self.state.optional} and not troubles(self.reports, {})
-        spoils_upgrade = (
-            self.params.package and not is_optional and not (self._is_urgent and not any(map(observed.status, errors)))
-        )
-        is_needed = forms or spoils_upgrade or not self.reports or errors.keys() & self.params.timers.values()
-        return found if is_needed else found.as_warning()
+        has_lost_timer_node = any(node in errors for node in self.params.timers.values())
+        if forms or not self.reports or has_lost_timer_node or self._troubles_spoil_upgrade(observed):
+            return found
+        return found.as_warning()
+
+    def _troubles_spoil_upgrade(self, observed: Observation) -> bool:
+        """Return whether the run is an upgrade that must not leave out a machine."""
+        if not self.params.package:
+            return False
+        errors = self.errors
+        only_optional_failed = bool(errors) and errors.keys() <= {*self.state.optional} and not troubles(self.reports, {})
+        if only_optional_failed:
+            return False
+        failed_nodes_are_down = all(observed.status(node) is None for node in errors)
+        return not (self._is_urgent and failed_nodes_are_down)
 
     def _stays_revoked(self) -> Finding:
         back = sorted({name for one in self.reports.values() for name in one.revoked})
         measured = printable(f"the {listed(back)} may have been revoked") if back else "none returns"
         hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
         recorded = revocations(self.folder, self.reports.values())
-        if known := [one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)) & {*back}]:
+        known = [one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)) & {*back}]
+        if known:
             measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, known))}")
             revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in known)))
             hint = Advice("to record that in this copy", revoke, "then repeat the command")
@@ -218,21 +250,28 @@ class Survey:
         due = {node: one for node, one in self.reports.items() if one.needs_restart and not one.problems}
         state.order = [node for node in restart_order(observed, ()) if node in due]
         state.stops_writes = len(observed.membership.voters) < 3
-        if not state.order:  # a repeated command keeps its overrides
-            writes = finding("writes-go-on", True, "no node is restarted", "at least 3 voters", overridable=True)
-            return [one for one in (writes, no_lock(observed, NO_NODE, None)) if one.rule in session.flags.override], []
+        if not state.order:
+            return _rules_for_overrides(session, observed), []
+
         plan = state.rolling_restart(self.params.timeout_s).plan(session, observed, lock_holder)
-        returning = {node for node in state.starts if self.reports[node].has_data}
-        # The survey has checked the new settings, and each restart waits for the nodes that the run starts.
-        covered = {"settings-valid", *["all-healthy"] * bool(returning and returning >= {*observed.down})}
+        covered = self._covered_rules(observed, state)
         rules = [one for one in plan.findings if one.rule not in covered]
         overrides = [one.rule for one in rules if one.rule in session.flags.override]
         if self._is_urgent and refusal(with_overrides(rules, overrides), ""):
             state.order = []
             return [one.as_warning() for one in rules], []
-        return rules, [
+        sentences = [
             Advice(f"with version {due[node].version}: {step}") for node, step in zip(state.order, plan.steps, strict=True)
         ]
+        return rules, sentences
+
+    def _covered_rules(self, observed: Observation, state: ApplyState) -> set[str]:
+        """Return the rules of `rolling-restart` that this plan does not need."""
+        covered = {"settings-valid"}  # the survey has checked the new settings
+        returning = {node for node in state.starts if self.reports[node].has_data}
+        if returning and returning.issuperset(observed.down):
+            covered.add("all-healthy")  # each restart waits for the nodes that the run starts
+        return covered
 
     def _works(self, timer: str, node: int) -> bool:
         """Return whether a node has the timer, with a valid token."""
@@ -243,13 +282,20 @@ class Survey:
         return any(line.name == TIMERS[timer].owner for line in self._clients if line not in self.strays.revoked)
 
     def _needs_token(self, timer: str) -> bool:
-        return not self._works(timer, node) if (node := self.params.timers[timer]) else self._has_token(timer)
+        """Return whether the token of a timer that the command line names must be added, replaced or removed."""
+        node = self.params.timers[timer]
+        if not node:  # the timer is removed
+            return self._has_token(timer)
+        return not self._works(timer, node)
 
     def _token_sentence(self, name: str) -> str:
         timer = TIMERS[name]
         node = self.params.timers[name]
-        parts = [f"remove the token of {timer.owner}"] * self._has_token(name)
-        parts += [f"add a new {timer.role} token of {timer.owner}, whose secret only node {node} gets"] * bool(node)
+        parts = []
+        if self._has_token(name):
+            parts.append(f"remove the token of {timer.owner}")
+        if node:
+            parts.append(f"add a new {timer.role} token of {timer.owner}, whose secret only node {node} gets")
         return f"here and on every node: {'; '.join(parts)}"
 
     def _notes(self) -> list[Advice]:
@@ -262,13 +308,21 @@ class Survey:
     def missing_timers(self) -> list[Advice]:
         notes = []
         revoked = {one.name for one in self.strays.revoked}
-        for timer in (name for name in TIMERS if name not in self.params.timers):
+        for timer in TIMERS:
+            if timer in self.params.timers:
+                continue
             had_token = self._has_token(timer) or TIMERS[timer].owner in revoked
             is_expected = had_token or any(timer in one.timers for one in self.reports.values())
             if is_expected and not any(self._works(timer, node) for node in self.reports):
                 command = self.folder.command(Command("cluster apply").with_options(**{f"{timer}_on": NODE}))
                 notes.append(Advice(f"no working timer for {timer} was found; to install one", command))
         return notes
+
+
+def _rules_for_overrides(session: Session, observed: Observation) -> list[Finding]:
+    """Return the rules of a restart that `--override` names, so that a repeated command may keep its overrides."""
+    writes = finding("writes-go-on", True, "no node is restarted", "at least 3 voters", overridable=True)
+    return [one for one in (writes, no_lock(observed, NO_NODE, None)) if one.rule in session.flags.override]
 
 
 def troubles(reports: Mapping[int, Report], errors: Mapping[int, CtlError]) -> str:
@@ -287,5 +341,6 @@ def _by_nodes(texts: Mapping[int, Sequence[str]]) -> dict[str, list[str]]:
     """Return each text once, under a key such as "nodes 1 and 3"."""
     groups: dict[str, list[str]] = {}
     for text in dict.fromkeys(text for own in texts.values() for text in own):
-        groups.setdefault(node_list([node for node, own in texts.items() if text in own]), []).append(printable(text))
+        nodes = [node for node, own in texts.items() if text in own]
+        groups.setdefault(node_list(nodes), []).append(printable(text))
     return groups

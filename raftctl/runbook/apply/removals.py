@@ -83,13 +83,16 @@ def examine(
     done = notes.decommissioned - inventory.answering
     urls = {node: url for node, url in inventory.removed.items() if node not in done}
     serving = sorted(inventory.answering)
-    if why := "another run is unfinished" if is_busy else _why_unsure(observed):
+    why = "another run is unfinished" if is_busy else _why_unsure(observed)
+    if why:
         return Removals(failed=dict.fromkeys(urls, why), serving=serving), LostTokens()
     requests = {node: replace(_request(folder, observed, node), dry_run=True) for node in urls}
     reports, errors = deliver(urls, requests, limit_s=_EXAMINE_S) if urls else ({}, {})
     changes = {node: report.changes for node, report in reports.items() if report.changes}
     failed = _reasons(errors)
-    failed |= {node: "it answers, but not from its machine's service" for node in reports if node in {*serving} - {*changes}}
+    for node in reports:
+        if node in serving and node not in changes:
+            failed[node] = "it answers, but not from its machine's service"
     marks = {digest for report in reports.values() for digest in report.timers.values()}
     marks |= {timer.token_id for timer in notes.timers if timer.node in inventory.removed}
     return Removals(urls=urls, changes=changes, failed=failed, serving=serving), LostTokens(marks)

@@ -6,7 +6,7 @@ show what is left to do, so a repeated command makes a new plan.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -21,7 +21,7 @@ from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.run_record import RunProgress
 from raft_engine.common.service_layout import SERVICE
 from raftctl.actions.action import WAIT_S
-from raftctl.actions.inventory import is_in_context, take_inventory
+from raftctl.actions.inventory import Inventory, is_in_context, take_inventory
 from raftctl.actions.new_cluster import init_rule, replaced_clusters
 from raftctl.advice import DIR, FILE, NO_ADVICE, NODE, Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
@@ -30,7 +30,7 @@ from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.editing import change_context
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_notes import how_to_give_up, how_to_record
-from raftctl.credentials.tokens import TOKENS_FILE, new_token
+from raftctl.credentials.tokens import TOKENS_FILE, Token, new_token
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.runbook.apply import removals
@@ -98,22 +98,30 @@ class Apply(Runbook):
         return digest_of([self._package.environment, files, tokens])
 
     def _request(self, node: int, *, with_files: bool = False, with_timers: bool = False) -> Request:
-        return Request(
-            cluster=self.state.cluster,
+        """Return a request for a node's machine. Only a request with files may start the service."""
+        state = self.state
+        request = Request(
+            cluster=state.cluster,
             node=node,
-            environment=self.state.environment,
-            endpoints=self.state.endpoints,
-            files=files_of(self._folder, node) if with_files else {},
-            wheels=self._package.wheels if with_files else {},
-            timers={name: on == node for name, on in self.params.timers.items() if with_timers},
-            starts=with_files and node in self.state.starts,
-            is_member=self.state.urls[node] in self.state.endpoints,
+            environment=state.environment,
+            endpoints=state.endpoints,
+            is_member=state.urls[node] in state.endpoints,
             keeps_previous=True,
-            sender=sender_of(self._folder.path) if with_files else "",
-            copy=copy_id(self._folder.path) if with_files else "",
-            approved=self.state.approved.get(node),
-            is_tried=node in self.state.approved and node not in self.state.broken,
+            approved=state.approved.get(node),
+            is_tried=node in state.approved and node not in state.broken,
         )
+        if with_timers:
+            request = replace(request, timers={name: on == node for name, on in self.params.timers.items()})
+        if with_files:
+            request = replace(
+                request,
+                files=files_of(self._folder, node),
+                wheels=self._package.wheels,
+                starts=node in state.starts,
+                sender=sender_of(self._folder.path),
+                copy=copy_id(self._folder.path),
+            )
+        return request
 
     # -- the plan ----------------------------------------------------------------------------------
 
@@ -125,45 +133,54 @@ class Apply(Runbook):
         inventory = take_inventory(session, self._folder, observed)
         warn_of_gaps(session, self._folder, inventory)
         urls = urls_of(inventory)
-        members = observed.membership.members
         if unknown := sorted({*self.params.timers.values()} - {0, *urls}):
             raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
-        is_known = members or replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()})
-        ran_here = any((place / "data/log").exists() for place in self._folder.machines.values())
+
+        members = observed.membership.members
+        has_existed = self._has_existed(session, observed, urls)
         other = current_run(session, observed)
+        is_busy = other is not None and self.name not in other.id  # a run of another runbook is unfinished
         is_locked = lock_holder is not None and "no-lock" not in session.flags.override
-        held = other.nodes if other and (is_locked or self.name not in other.id) else ()
+        nodes_of_other = other.nodes if other is not None and (is_locked or is_busy) else ()
         self.state = ApplyState(
             cluster=session.cluster_name(observed) or self._folder.domain,
             optional=[node for node, url in inventory.new.items() if members and not is_in_context(session, url)],
             urls=urls,
             endpoints=[urls[node] for node in members or urls],
             environment=self._package.environment,
-            starts=[node for node in urls if node not in held],
-            forms=self.params.may_init and not is_known and not ran_here,
+            starts=[node for node in urls if node not in nodes_of_other],
+            forms=self.params.may_init and not has_existed,
         )
-        before = self._digest()
+        return self._examine(session, observed, inventory, is_busy=is_busy)
+
+    def _has_existed(self, session: Session, observed: Observation, urls: Mapping[int, str]) -> bool:
+        """Return whether these machines are known to have had a cluster, or a node has run in this directory."""
+        if observed.membership.members:
+            return True
+        if replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()}):
+            return True
+        return any((place / "data/log").exists() for place in self._folder.machines.values())
+
+    def _examine(self, session: Session, observed: Observation, inventory: Inventory, *, is_busy: bool) -> Survey:
+        """Make a dry run on the machines of `state`, and on those of removed nodes."""
+        urls = self.state.urls
+        digest_before = self._digest()
         used = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
-        requests = {
-            node: replace(
-                self._request(node, with_files=True, with_timers=True),
-                dry_run=True,
-                allows_revoked=True,
-                is_up=takes_part(observed, node),
-            )
-            for node in urls
-        }
+        requests = {}
+        for node in urls:
+            request = self._request(node, with_files=True, with_timers=True)
+            requests[node] = replace(request, dry_run=True, allows_revoked=True, is_up=takes_part(observed, node))
         with session.deadline.paused():
             reports, errors = deliver(urls, requests)
-            is_busy = other is not None and self.name not in other.id
             self.state.removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
         explain_errors(self._folder, inventory, observed, errors)
         for node, report in reports.items():
-            if node in used and not report.problems and (status := observed.status(node)) is not None:
+            status = observed.status(node)
+            if status is not None and node in used and not report.problems:
                 add_unused(report, status.version, used[node])
         survey = Survey(self.params, self._folder, self.state, reports, errors, lost_tokens)
-        if self._digest() == before:  # otherwise `same-files` refuses the run
+        if self._digest() == digest_before:  # otherwise `same-files` refuses the run
             self.state.revoked = [one.id for one in survey.strays.revoked]
             self.state.digest = self._digest()
         return survey
@@ -172,16 +189,16 @@ class Apply(Runbook):
 
     def steps(self) -> Sequence[Step]:
         state = self.state
-        install = Step(name="install", title="Install on the machines", rules=self._same_files, do=self._install)
-        form = Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form)
-        disable = [removals.disabling(self._folder, state.removals, self.command)] if state.removals.changes else []
-        return [
-            *[install] * state.installs,
-            *disable,
-            *[form] * state.forms,
-            *map(self._restart_of, state.order),
-            Step(name="check", title="Check the nodes", do=self._check),
-        ]
+        steps = []
+        if state.installs:
+            steps.append(Step(name="install", title="Install on the machines", rules=self._same_files, do=self._install))
+        if state.removals.changes:
+            steps.append(removals.disabling(self._folder, state.removals, self.command))
+        if state.forms:
+            steps.append(Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form))
+        steps += [self._restart_of(node) for node in state.order]
+        steps.append(Step(name="check", title="Check the nodes", do=self._check))
+        return steps
 
     def _restart_of(self, node: int) -> Step:
         plain = self.state.rolling_restart(self.params.timeout_s).step_of(node)
@@ -211,13 +228,10 @@ class Apply(Runbook):
         if self._survey is not None:
             reports = self._survey.reports
         else:
-            reports = self._deliver(
-                run,
-                {
-                    node: replace(self._request(node, with_files=True), dry_run=True, allows_revoked=True)
-                    for node in state.urls
-                },
-            )
+            requests = {
+                node: replace(self._request(node, with_files=True), dry_run=True, allows_revoked=True) for node in state.urls
+            }
+            reports = self._deliver(run, requests)
         with folder.together():
             strays = strays_in(folder, reports.values())
             folder.change_tokens(
@@ -228,19 +242,26 @@ class Apply(Runbook):
     def _install(self, run: Run) -> str:
         if self.state.kept or self.state.revoked:
             self._record_decisions(run)
-        folder = self._folder
-        nodes = self.params.timers
-        tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in self.state.new_tokens if nodes[name]}
-        if owners := {TIMERS[name].owner for name in self.state.new_tokens}:
-            with folder.together():
-                earlier = [line for line in folder.tokens() if line.name in owners]
-                folder.change_tokens(add=[token.line for token in tokens.values()], revoke=earlier)
+        tokens = self._replace_timer_tokens()
         allows = "stays-revoked" in run.overrides
         requests = {node: replace(self._request(node, with_files=True), allows_revoked=allows) for node in self.state.urls}
         for name, token in tokens.items():
-            requests[nodes[name]].files[TIMERS[name].token] = f"{token.secret}\n"
+            node = self.params.timers[name]
+            requests[node].files[TIMERS[name].token] = f"{token.secret}\n"
         self._deliver(run, requests)
         return f"started {node_list(self.state.starts)}" if self.state.starts else ""
+
+    def _replace_timer_tokens(self) -> dict[str, Token]:
+        """Revoke the tokens of `state.new_tokens` in the directory, and return a new one for each timer that gets a node."""
+        names = self.state.new_tokens
+        if not names:
+            return {}
+        tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in names if self.params.timers[name]}
+        owners = {TIMERS[name].owner for name in names}
+        with self._folder.together():
+            earlier = [line for line in self._folder.tokens() if line.name in owners]
+            self._folder.change_tokens(add=[token.line for token in tokens.values()], revoke=earlier)
+        return tokens
 
     def _members(self, observed: Observation) -> dict[int, Address]:
         return {one.node_id: one.advertised for one in observed.statuses if one.node_id in self.state.urls}
@@ -276,24 +297,16 @@ class Apply(Runbook):
         """Start the timers, which need a cluster, and record every node that is not as intended."""
         state = self.state
         session = run.session
-        if self._survey is not None and not state.has_work:
-            reports = self._survey.reports
-            self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
-        else:
-            observed = run.client.observe()
-            requests = {
-                node: replace(self._request(node, with_timers=True), is_up=takes_part(observed, node)) for node in state.urls
-            }
-            reports = self._deliver(run, requests)
-        if session.settings.context_name and session.settings.context and not session.settings.context.driver:
-            change_context(session.settings.context_name, lambda entry: msgspec.structs.replace(entry, driver="ssh"))
+        reports = self._final_reports(run)
+        settings = session.settings
+        if settings.context_name and settings.context and not settings.context.driver:
+            change_context(settings.context_name, lambda entry: msgspec.structs.replace(entry, driver="ssh"))
+
         again = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)
         for node, report in reports.items():
-            while (why := why_not_applied(session, self._folder, node, state.urls[node], report)) and again():
-                pass
-            waits = "needs a restart, which waits until it is a member of a healthy cluster" * report.needs_restart
-            if reasons := [*filter(None, [*report.problems, why, waits, self._why_not_as_planned(node, report)])]:
+            if reasons := self._why_not_as_intended(session, node, report, again):
                 state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
+
         observed = run.client.observe()
         removals.record(self._folder, state.removals, observed, reports, self.params.timers)
         self._next = self._what_next(observed, reports)
@@ -301,6 +314,31 @@ class Apply(Runbook):
         if state.left or state.undecided or state.removals.is_incomplete:
             session.exit_code = ExitCode.DEGRADED
         return ""
+
+    def _final_reports(self, run: Run) -> Mapping[int, Report]:
+        """Start the timers, and return the state of the machines. If the run has no work, the survey still shows it."""
+        if self._survey is not None and not self.state.has_work:
+            reports = self._survey.reports
+            self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
+            return reports
+        observed = run.client.observe()
+        requests = {
+            node: replace(self._request(node, with_timers=True), is_up=takes_part(observed, node))
+            for node in self.state.urls
+        }
+        return self._deliver(run, requests)
+
+    def _why_not_as_intended(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> list[str]:
+        """Return all that is wrong with a node. The node may still be loading its files while `again` has time."""
+        while True:
+            not_applied = why_not_applied(session, self._folder, node, self.state.urls[node], report)
+            if not not_applied or not again():
+                break
+        reasons = [*report.problems, not_applied]
+        if report.needs_restart:
+            reasons.append("needs a restart, which waits until it is a member of a healthy cluster")
+        reasons.append(self._why_not_as_planned(node, report))
+        return [reason for reason in reasons if reason]
 
     def _introduce_copy(self, nodes: list[int]) -> None:
         """Let machines record that this copy has their settings, as after a pull. A failure costs only a later warning."""
@@ -317,21 +355,43 @@ class Apply(Runbook):
         members = observed.membership.nodes
         urls = self.state.urls
         if not members:
-            if self.state.left or any(one.has_data for one in reports.values()):
-                return NO_ADVICE
-            restore = Advice("to restore a backup", Command("backup restore", FILE))
-            return Advice(
-                "The nodes are empty, and no cluster was formed.", restore, "to begin without data", Command("init")
-            )
-        if len(members) == 1 < len(urls) and any(one.continues for one in observed.statuses):
+            return self._how_to_begin(reports)
+        is_recovering = len(members) == 1 and len(urls) > 1 and any(one.continues for one in observed.statuses)
+        if is_recovering:
             return Advice("To finish the recovery", Command("recover finish", FILE))
-        steps: list[Advice] = []
-        used = [node for node in urls if node not in members and reports[node].has_data]
-        steps += [Advice(f"Node {node} has data, but is no member.", how_to_record(self._folder, node)) for node in used]
-        if new := [url for node, url in urls.items() if node not in members and node not in used]:
-            add = Advice("To add to the cluster", Command("member add", *new, voter=True))
-            swap = Advice("To replace a node", Command("replace-node", min(observed.down, default=NODE), with_=new[0]))
+        return Advice(self._about_outsiders(observed, reports), self._about_members(observed, reports))
+
+    def _how_to_begin(self, reports: Mapping[int, Report]) -> Advice:
+        if self.state.left or any(one.has_data for one in reports.values()):
+            return NO_ADVICE
+        return Advice(
+            "The nodes are empty, and no cluster was formed.",
+            Advice("to restore a backup", Command("backup restore", FILE)),
+            Advice("to begin without data", Command("init")),
+        )
+
+    def _about_outsiders(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
+        """Return what to do about the machines whose nodes are no members."""
+        steps = []
+        empty = []
+        for node, url in self.state.urls.items():
+            if node in observed.membership.nodes:
+                continue
+            if reports[node].has_data:
+                steps.append(Advice(f"Node {node} has data, but is no member.", how_to_record(self._folder, node)))
+            else:
+                empty.append(url)
+        if empty:
+            add = Advice("To add to the cluster", Command("member add", *empty, voter=True))
+            swap = Advice("To replace a node", Command("replace-node", min(observed.down, default=NODE), with_=empty[0]))
             steps += [swap, add] if observed.down else [add, swap]
+        return Advice(*steps)
+
+    def _about_members(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
+        """Return what to do about the members that have moved, or have lost their data."""
+        members = observed.membership.nodes
+        urls = self.state.urls
+        steps = []
         for node in sorted(urls.keys() & members):
             if host_in(urls[node]) != host_in(members[node].management):
                 steps.append(Advice(f"Node {node} has moved", Command("member set-address", urls[node])))
@@ -345,28 +405,47 @@ class Apply(Runbook):
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         state = self.state
-        applied = [node for node in state.urls if node not in state.left]
-        done = {"changes": state.changes, "differences": state.differences, "formed": state.forms, "restarted": state.order}
-        done |= {"disabled": state.removals.disabled, "not_disabled": state.removals.failed}
-        return {"changed": state.has_work, "applied": applied, "left": state.left, "undecided": state.undecided, **done}
+        return {
+            "changed": state.has_work,
+            "applied": [node for node in state.urls if node not in state.left],
+            "left": state.left,
+            "undecided": state.undecided,
+            "changes": state.changes,
+            "differences": state.differences,
+            "formed": state.forms,
+            "restarted": state.order,
+            "disabled": state.removals.disabled,
+            "not_disabled": state.removals.failed,
+        }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
-        state = "was formed" if data["formed"] else "was updated" if data["changed"] else "was not changed"
-        lines: list[Part] = [f"Cluster {data['cluster']} {state}. Up to date: {node_list(data['applied'])}."]
+        if data["formed"]:
+            result = "was formed"
+        elif data["changed"]:
+            result = "was updated"
+        else:
+            result = "was not changed"
+        lines: list[Part] = [f"Cluster {data['cluster']} {result}. Up to date: {node_list(data['applied'])}."]
         lines += [f"Not up to date: {why}" for why in data["left"].values()]
         if skipped := [node for node in self.state.left if node not in self.state.urls]:
             lines.append(f"No tokens reached {node_list(skipped)}, so revoked ones may still work there.")
         if data["left"]:
-            remedies = [error.hint for error in self._survey.errors.values()] if self._survey else []
-            again = Advice("After a repair or a replacement", self.command)
-            if self.state.broken and not self.params.package:
-                again = Advice("To rebuild the software", self._folder.command(Command("cluster apply", package=DIR)))
-            lines.append(Advice(*remedies, again))
+            lines.append(self._how_to_complete())
         lines += self._removal_lines(data)
         if undecided := data.get("undecided"):
             lines.append(f"Still valid, but not in {self._folder.tokens_file}: {listed(undecided.values())}.")
             lines.append(how_to_decide(self._folder, [*undecided]))
-        return [*lines, self._next] if self._next else lines
+        if self._next:
+            lines.append(self._next)
+        return lines
+
+    def _how_to_complete(self) -> Advice:
+        remedies = [error.hint for error in self._survey.errors.values()] if self._survey else []
+        if self.state.broken and not self.params.package:
+            again = Advice("To rebuild the software", self._folder.command(Command("cluster apply", package=DIR)))
+        else:
+            again = Advice("After a repair or a replacement", self.command)
+        return Advice(*remedies, again)
 
     def _removal_lines(self, data: Mapping[str, Any]) -> list[Part]:
         lines: list[Part] = []
@@ -376,4 +455,6 @@ class Apply(Runbook):
             lines.append(f"Removed node {node} was not disabled: {why}. While it runs, revoked tokens work there.")
             if int(node) not in self.state.removals.serving:
                 lines.append(how_to_give_up(self._folder, node))
-        return [*lines, *self._survey.missing_timers()] if lines and self._survey else lines
+        if lines and self._survey:
+            lines += self._survey.missing_timers()
+        return lines

@@ -29,7 +29,8 @@ class Strays(NamedTuple):
 
 def strays_in(folder: CertificateFolder, reports: Iterable[Report]) -> list[TokenLine]:
     own = set(folder.tokens())
-    return [one for one in clients_in("\n".join(line for report in reports for line in report.clients)) if one not in own]
+    lines = [line for report in reports for line in report.clients]
+    return [one for one in clients_in("\n".join(lines)) if one not in own]
 
 
 def revocations(folder: CertificateFolder, reports: Iterable[Report]) -> set[str]:
