@@ -149,11 +149,14 @@ class MemberDriver:
             elif self._report is None or self._report.name != machine.place.name:  # else the stop was not the cause
                 self._run_verb(machine, "start", values)
 
-        may_miss = is_first and machine.driver == "command"
-        with sparing_others(run, machine.node, start) if may_miss else contextlib.nullcontext(bool) as check_others:
-            self._stop(f"stop the process of {machine}, and keep it stopped", check_others, guarded=machine.asks)
+        request = f"stop the process of {machine}, and keep it stopped"
+        if is_first and machine.driver == "command":
+            with sparing_others(run, machine.node, start) as check_others:
+                self._stop(request, check_others, guarded=machine.asks)
+        else:
+            self._stop(request, guarded=machine.asks)
 
-    def _stop(self, request: str, check_others: Callable[[], object] = bool, *, guarded: bool) -> None:
+    def _stop(self, request: str, check_others: Callable[[], None] = lambda: None, *, guarded: bool) -> None:
         """Stop the member, and wait until it neither answers nor accepts connections.
 
         Both are checked because a hanging member does not answer, but still accepts connections.
@@ -186,7 +189,7 @@ class MemberDriver:
         cluster = f"{status.header.cluster:x}"
         if client.identity.id not in {"", cluster}:
             self.stop_stranger(f"as a member of the cluster {cluster}, not of {client.identity.id}")
-        if member == place.old_id != member_id:
+        if member == place.old_id and member != member_id:
             self.stop_stranger(f"under its old id {member}, not as {member_id}")
         if member == member_id and status.leader == status.header.member and status.committed < self._state.committed:
             self.stop_stranger("with an empty store, as a cluster of its own")
@@ -284,8 +287,11 @@ class MemberDriver:
 
     def _until(self, seen: Callable[[], bool], request: str, *, polls: int = 1, guarded: bool = False) -> None:
         again = self._run.poll(self._limit_s, guarded=guarded)
-        count = 0
-        while (count := count + 1 if seen() else 0) < polls:
+        in_a_row = 0
+        while True:
+            in_a_row = in_a_row + 1 if seen() else 0
+            if in_a_row >= polls:
+                return
             self.check_runs()
             if not again():
                 message = f"this did not happen within {human_seconds(self._limit_s)}: {request}"
@@ -309,7 +315,8 @@ class MemberDriver:
     def _run_verb(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         run = self._run
         limit_s = time_limit_s(run.session.settings.node(machine.node))
-        limit_s = min(limit_s, self._limit_s or limit_s) if verb == "stop" else limit_s
+        if verb == "stop" and self._limit_s:
+            limit_s = min(limit_s, self._limit_s)
         output = machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
         if verb in {"check", "stop"} and REPORT_LINE.search(output):
             self._report = MachineReport(output, machine.node)

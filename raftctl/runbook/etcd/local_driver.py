@@ -65,8 +65,12 @@ class MemberProcess(msgspec.Struct, frozen=True):
         return None if not value else Path(self.folder) / value
 
     @property
+    def member_name(self) -> str:
+        return self.option("name") or "default"
+
+    @property
     def data_dir(self) -> Path:
-        return self.path("data-dir") or Path(self.folder) / f"{self.option('name') or 'default'}.etcd"
+        return self.path("data-dir") or Path(self.folder) / f"{self.member_name}.etcd"
 
     @property
     def directories(self) -> list[str]:
@@ -87,7 +91,7 @@ def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
     if process.file_options is not None:  # such a member is only started with data, so it needs no list
         return process
     members = [member.partition("=") for member in initial_cluster.split(",")]
-    own = ",".join(url for name, _, url in members if name == (process.option("name") or "default"))
+    own = ",".join(url for name, _, url in members if name == process.member_name)
     words = process.words[:1]
     for name, value, _at in options_of(process.words[1:]):
         if name not in _REPLACED and not name.startswith("discovery"):
@@ -127,7 +131,7 @@ def process_of(name: str, client_url: str, start: str | None, *, wipes: bool = F
         raise CtlError(
             "refused", f"{name} reads its options from a file, which the driver local does not change", hint=_INSTEAD
         )
-    if (process.option("name") or "default") != name:
+    if process.member_name != name:
         place = f"the process at {printable(client_url)}" if pid is not None else "`start` in the context"
         message = f"{place} is not the command line of the member {name}: {printable(shlex.join(process.words))}"
         raise CtlError("refused", message, hint=_INSTEAD)
@@ -266,7 +270,8 @@ class LocalMember:
         data = self._process.data_dir / "member"
         log = self._process.path("wal-dir")
         moves = [(data, data.with_name(f"retired-{now}"))]
-        moves += [] if log is None else [(log, log.with_name(f"{log.name}.retired-{now}"))]
+        if log is not None:
+            moves.append((log, log.with_name(f"{log.name}.retired-{now}")))
         done = []
         for source, target in moves:
             # The directory may be lost, or an interrupted run may have renamed it.
@@ -281,7 +286,7 @@ class LocalMember:
         Args:
             as_before: Whether the member gets the command line with which it ran before.
         """
-        words = (as_before and self._process.before) or self._process.words
+        words = self._process.before if as_before and self._process.before else self._process.words
         process = joining(msgspec.structs.replace(self._process, words=words), initial_cluster)
         inherited = {name: value for name, value in without_secrets().items() if not name.startswith(("ETCD_", "RAFTCTL_"))}
         try:
@@ -312,5 +317,5 @@ class LocalMember:
 
     @property
     def log(self) -> Path:
-        name = self._process.option("name") or "default"
+        name = self._process.member_name
         return Path(self._process.log) if self._process.log else state_path() / f"etcd-{Path(name).name}.log"

@@ -119,7 +119,8 @@ class Machine(msgspec.Struct, frozen=True):
     @property
     def how_driven(self) -> str:
         """A phrase for the plan that says who acts on the member, and where."""
-        if (known := self.process or self.pod) is not None and known.data_dir is not None:
+        known = self.process or self.pod
+        if known is not None and known.data_dir is not None:
             return f"in {known.data_dir}"
         ways = {"command": "with the commands of the context", "kubeadm": "with commands that you run", "ssh": "over ssh"}
         return ways.get(self.driver, "by hand")
@@ -148,8 +149,12 @@ class Machine(msgspec.Struct, frozen=True):
         argument = values.get(_ARGUMENTS.get(verb, ""), "")
         names = [f"RAFTCTL_MEMBER_NAME={place.name}", f"RAFTCTL_MEMBER_URL={place.peer_url}"]
         if self.pod is not None:
-            reported = report.manifest if report is not None and self.is_typed else None
-            return self.pod.words(verb, "--quiet" if verb == "stop" else argument, reported, names if self.is_typed else ())
+            if verb == "stop":
+                argument = "--quiet"
+            if not self.is_typed:
+                return self.pod.words(verb, argument)
+            reported = report.manifest if report is not None else None
+            return self.pod.words(verb, argument, reported, names)
         if self.driver == "ssh":
             scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
             shell = ["sh", "-c", scripts.pop("ssh.sh"), "sh", *itertools.chain(*scripts.items())]
@@ -235,8 +240,11 @@ def drivers_work(
         return failures
     asked = [one.node for one in machines if one.asks]
     lacking = [one.node for one in machines if not one.asks and one.node not in reports]
-    parts = [f"{node_list(lacking, 'has', 'have')} no `check` command in the context"] if lacking else []
-    parts += [f"you operate {node_list(asked)} by hand, without --driver ssh"] if asked else []
+    parts = []
+    if lacking:
+        parts.append(f"{node_list(lacking, 'has', 'have')} no `check` command in the context")
+    if asked:
+        parts.append(f"you operate {node_list(asked)} by hand, without --driver ssh")
     if parts:
         measured = f"not checked, because {' and '.join(parts)}"
         return [warning(DRIVERS_WORK, measured, wanted, overridable=True)]

@@ -43,6 +43,11 @@ class Needs(msgspec.Struct, frozen=True):
         return not self.wipes and self.load_bytes is None
 
     @property
+    def written_bytes(self) -> int:
+        """The space that the member's new data takes; 0 for a restart."""
+        return self.load_bytes or self.join_bytes
+
+    @property
     def if_unreachable(self) -> Advice:
         """What to do about a command that fails on a machine."""
         without = "to restore without a machine that is off, name the other members with --member NAME"
@@ -85,9 +90,18 @@ class MachineReport:
         Raises:
             CtlError: `refused` if the machine cannot do what the run needs.
         """
-        if self.name and self.name != name and (needs.wipes or peer_url not in self._urls.split(",")):
+        is_known_by_url = peer_url in self._urls.split(",") and not needs.wipes
+        if self.name and self.name != name and not is_known_by_url:
             message = f"the commands for {name} reach the machine of {printable(self.name)}"
             raise CtlError("refused", message, hint="correct the commands of this node in the context")
+        self._check_obstacles(name, needs)
+        self._check_space(name, "data", "free-kib", needs.written_bytes)
+        self._check_space(name, "log", "wal-free-kib", min(needs.written_bytes, 2 * LOG_BYTES))
+        if self.manifest is not None:
+            self._check_pod(self.manifest, name, needs, finds_directories=finds_directories)
+
+    def _check_obstacles(self, name: str, needs: Needs) -> None:
+        """Refuse the run if the machine reports that it cannot do the run's job."""
         if needs.keeps_data and (why := self._values.get("cannot-restart")):
             hint = Advice("correct its directories", "if its data is lost", Command("rejoin-node", self._node))
             raise CtlError("refused", f"{name} cannot be restarted: {printable(why)}", hint=hint)
@@ -97,24 +111,29 @@ class MachineReport:
         if needs.wipes and (why := self._values.get("cannot-join")):
             hint = Advice("to stop, empty and start it by hand", Command("rejoin-node", self._node, driver="manual"))
             raise CtlError("refused", f"{name} could not join again: {printable(why)}", hint=hint)
-        size = needs.load_bytes or needs.join_bytes
-        if size and (why := self._values.get("cannot-write")):
+        if needs.written_bytes and (why := self._values.get("cannot-write")):
             hint = Advice("create that directory if it is missing, and give it to that user with chown")
             raise CtlError("refused", f"{name} could not start again: {printable(why)}", hint=hint)
-        for disk, key, needed in (("data", "free-kib", size), ("log", "wal-free-kib", min(size, 2 * LOG_BYTES))):
-            if (free := self._values.get(key, "")).isdecimal() and int(free) * 1024 < needed:
-                sizes = f"{human_bytes(int(free) * 1024)} free, and needs {human_bytes(needed)} beside the old data"
-                raise CtlError("refused", f"the {disk} disk of {name} has {sizes}", hint="free some space on that disk")
-        if self.manifest is not None:
-            self._check_pod(self.manifest, name, needs, finds_directories=finds_directories)
+
+    def _check_space(self, name: str, disk: str, key: str, needed_bytes: int) -> None:
+        """Refuse the run if the line `key` of the report shows too little free space."""
+        free_kib = self._values.get(key, "")
+        if not free_kib.isdecimal():
+            return
+        free_bytes = int(free_kib) * 1024
+        if free_bytes < needed_bytes:
+            sizes = f"{human_bytes(free_bytes)} free, and needs {human_bytes(needed_bytes)} beside the old data"
+            raise CtlError("refused", f"the {disk} disk of {name} has {sizes}", hint="free some space on that disk")
 
     def _check_pod(self, manifest: Manifest, name: str, needs: Needs, *, finds_directories: bool) -> None:
         if manifest.options.get("force-new-cluster", "false") != "false":
             message = f"{manifest.where} has --force-new-cluster, so {name} would start as a cluster of its own"
             raise CtlError("refused", message, hint="remove that option")
         if needs.wipes:
-            manifest.joining(f"{name}=https://localhost:2380")
-        for option in ("data-dir", "wal-dir") if finds_directories else ():
+            manifest.joining(f"{name}=https://localhost:2380")  # a trial edit, which raises if the real one would
+        if not finds_directories:
+            return
+        for option in ("data-dir", "wal-dir"):
             found = self._values.get(option)
             mounted = manifest.on_host(option) or manifest.options.get(option, "")
             if found is not None and PurePosixPath(found) != PurePosixPath(mounted):

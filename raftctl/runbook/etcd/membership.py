@@ -91,7 +91,10 @@ def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member]
     """Return the rules of a step that calls `remove`. If the successor is added later, etcd must accept it."""
     if not (node := number_of(run, is_meant)):
         return []
-    return [*removal_rules(observed, node), *([] if run.has_begun("add") else addition_rules(observed, node))]
+    rules = [*removal_rules(observed, node)]
+    if not run.has_begun("add"):
+        rules += addition_rules(observed, node)
+    return rules
 
 
 def why_removed_for_good(run: Run, state: ExchangeState, what: str) -> str | None:
@@ -140,14 +143,14 @@ def add_new(run: Run, state: ExchangeState) -> str:
     """Add the new member's peer URLs. A URL can be added only once, so repeating the step adds nothing."""
     check_source(run, run.runbook.node or 0)
     client = run.session.etcd
-    reach(
-        run,
-        lambda observed: observed.leader is not None and bool(number_of(run, state.has_url)),
-        lambda _observed: client.add_urls(state.peer_urls or [state.peer_url], as_learner=state.as_learner),
-        f"the addition of {state.name} is not confirmed",
-        within_s=_SETTLED_S,
-        passing=_PASSING,
-    )
+
+    def is_added(observed: Observation) -> bool:
+        return observed.leader is not None and bool(number_of(run, state.has_url))
+
+    def add(_observed: Observation) -> None:
+        client.add_urls(state.peer_urls or [state.peer_url], as_learner=state.as_learner)
+
+    reach(run, is_added, add, f"the addition of {state.name} is not confirmed", within_s=_SETTLED_S, passing=_PASSING)
     members = client.listed_members()
     member = members[number_of(run, state.has_url)]
     if member.name and "wipe" in run.progress.done:
@@ -156,7 +159,8 @@ def add_new(run: Run, state: ExchangeState) -> str:
     if state.is_old(member):
         message = f"etcd gave the new member the old id {state.old_id}"
         raise CtlError("needs_attention", message, hint="remove that member, then resume the run")
-    state.new_id, state.initial_cluster = f"{member.id:x}", initial_cluster_of(members.values(), {member.id: state.name})
+    state.new_id = f"{member.id:x}"
+    state.initial_cluster = initial_cluster_of(members.values(), {member.id: state.name})
     return f"its new id is {state.new_id}"
 
 
@@ -185,7 +189,8 @@ def catch_up(run: Run, state: ExchangeState, limit: Limit) -> tuple[int, int | N
 
     def is_close(observed: Observation, role: Role) -> bool:
         node = number_of(run, state.is_new)
-        return (lag := observed.lag(node)) is not None and lag <= CAUGHT_UP_LAG and observed.role(node) == role
+        lag = observed.lag(node)
+        return lag is not None and lag <= CAUGHT_UP_LAG and observed.role(node) == role
 
     def promote(observed: Observation) -> None:
         if is_close(observed, Role.LEARNER):
@@ -196,7 +201,8 @@ def catch_up(run: Run, state: ExchangeState, limit: Limit) -> tuple[int, int | N
         return reach(run, lambda seen: is_close(seen, Role.VOTER), promote, late, within_s=limit.timeout_s, passing=_PASSING)
 
     observed = while_progressing(run, state.new_id, limit, wait)
-    return (node := number_of(run, state.is_new)), observed.lag(node)
+    node = number_of(run, state.is_new)
+    return node, observed.lag(node)
 
 
 def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:

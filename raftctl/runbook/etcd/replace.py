@@ -10,7 +10,6 @@ Source: etcd's operations guide (replace a failed member).
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -19,6 +18,7 @@ from raft_engine.common.run_record import RunProgress
 from raftctl.actions.etcd.members import has_peer_url, parse_member
 from raftctl.advice import Command
 from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.client.etcd.messages import Member
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.cluster.observation import Observation
 from raftctl.runbook.etcd import membership
@@ -63,24 +63,25 @@ class EtcdReplace(Runbook):
         return before_add if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        old, (name, url) = self.params.old, parse_member(self.params.new)
+        old = self.params.old
+        name, url = parse_member(self.params.new)
         findings = membership.rules_before_removal(session, observed, old, lock_holder)
-        alarms = [alarm for status in observed.of_members for alarm in status.alarms]
-        old_first = observed.status(old) is None or any(alarm.node == old or alarm.code == "corrupt" for alarm in alarms)
-        names = {status.etcd.name for status in observed.statuses if status.etcd is not None}
-        state = EtcdReplaceState(cluster=observed.cluster, old_first=old_first, name=name, peer_url=url)
-        state.as_learner = not old_first or len(observed.membership.voters) % 2 == 0
-        is_url_free = not has_peer_url(observed, url)
-        if (member := session.etcd.listed_members().get(old)) is not None:
-            state.old_id = f"{member.id:x}"
-            is_url_free |= old_first and not member.name and url in member.peer_urls  # rejoin-node needs a name
+        old_first = _must_leave_first(observed, old)
+        old_member = session.etcd.listed_members().get(old)
+        state = EtcdReplaceState(
+            cluster=observed.cluster,
+            old_id=f"{old_member.id:x}" if old_member is not None else "",
+            old_first=old_first,
+            name=name,
+            peer_url=url,
+            as_learner=not old_first or len(observed.membership.voters) % 2 == 0,
+        )
+        findings.append(_new_member(observed, name, url, removed_first=old_member if old_first else None))
+
         leave = f"remove node {old}"
         join = [f"add {name} ({url})", f"start {name}", "wait until it has caught up and votes"]
-        is_free = is_url_free and name not in names
-        findings.append(
-            finding("new-member", is_free, "free" if is_free else "already in use", "an unused name and peer URL")
-        )
-        steps = [*([leave, *join] if old_first else [*join, leave]), "compare the data of all members"]
+        steps = [leave, *join] if old_first else [*join, leave]
+        steps.append("compare the data of all members")
         what = f"replace node {old} of cluster {observed.cluster} with {name}"
         return Plan(what=what, findings=findings, steps=steps, state=state)
 
@@ -129,7 +130,10 @@ class EtcdReplace(Runbook):
         run.output.say(f"please start {state.name} with an empty data directory and these options: {options}")
         run.output.say(f"waiting up to {human_seconds(limit_s)}")
         late = f"{state.name} was not started in time"
-        wait = partial(reach, run, lambda _: bool(number_of(run, state.has_started)), lambda _: None, late, within_s=limit_s)
+
+        def wait() -> Observation:
+            return reach(run, lambda _: bool(number_of(run, state.has_started)), lambda _: None, late, within_s=limit_s)
+
         while_progressing(run, state.new_id, self.params, wait)
         return f"{state.name} has started"
 
@@ -148,3 +152,21 @@ class EtcdReplace(Runbook):
         new = f"Node {data['new_node']} ({data['name']})"
         old = f"node {data['node']} of cluster {data['cluster']}"
         return [f"{new} has replaced {old}, and has the same data as the other members."]
+
+
+def _must_leave_first(observed: Observation, old: int) -> bool:
+    """Return whether the old member is dead, or an alarm concerns it. The alarm `corrupt` may name any member."""
+    alarms = [alarm for status in observed.of_members for alarm in status.alarms]
+    return observed.status(old) is None or any(alarm.node == old or alarm.code == "corrupt" for alarm in alarms)
+
+
+def _new_member(observed: Observation, name: str, url: str, *, removed_first: Member | None) -> Finding:
+    """Check that the name and the peer URL of the new member are unused.
+
+    A member that never started may pass its URL on, because it has no name, which `rejoin-node` would need.
+    """
+    inherits_url = removed_first is not None and not removed_first.name and url in removed_first.peer_urls
+    is_url_free = inherits_url or not has_peer_url(observed, url)
+    names = {status.etcd.name for status in observed.statuses if status.etcd is not None}
+    is_free = is_url_free and name not in names
+    return finding("new-member", is_free, "free" if is_free else "already in use", "an unused name and peer URL")

@@ -21,7 +21,7 @@ import hashlib
 import itertools
 import shutil
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -68,6 +68,8 @@ from raftctl.text import human_bytes, human_seconds, node_list
 _ELECTS_S: Final = 10.0
 """The time within which a running majority of the members elects a leader."""
 _SERVES: Final = "the restored cluster may have accepted writes"
+_Phase = tuple[Sequence[int], Callable[[int], object]]
+"""Some members, and what an undo does with each of them."""
 
 
 class EtcdRestore(Runbook):
@@ -133,7 +135,8 @@ class EtcdRestore(Runbook):
         """Return the rules of the stop. Members may have returned since the plan was made."""
         state = self.state
         rules = [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
-        if observed.statuses and (self.params.file is None or (observed.quorum.reached and not state.had_quorum)):
+        has_regained_quorum = observed.quorum.reached and not state.had_quorum
+        if observed.statuses and (self.params.file is None or has_regained_quorum):
             rules.append(quorum_lost(observed))
         # If the plan saw a quorum, it has already accepted the loss of new writes.
         if not state.had_quorum and state.known_revision is not None:
@@ -194,7 +197,8 @@ class EtcdRestore(Runbook):
                 error.add_hint(FROM_A_DATABASE)
                 raise
             return f"no snapshot could be saved, so the old data is only in the data directories: {error.message}"
-        self.state.backup, self.state.saved_revision = str(path), best.etcd.revision
+        self.state.backup = str(path)
+        self.state.saved_revision = best.etcd.revision
         return f"saved {human_bytes(size)} from node {best.node_id} in {path}"
 
     def _build(self, run: Run) -> str:
@@ -203,8 +207,10 @@ class EtcdRestore(Runbook):
         snapshot = Path(params.file.path if params.file else state.backup or "")
         restored = params.etcdutl.revision_of(snapshot, run.poll)
         options = ["--initial-cluster", self._members(), "--initial-cluster-token", state.token]
-        options += ["--bump-revision", str(max(1, state.revision - restored)), "--mark-compacted"] if state.revision else []
-        options += ["--skip-hash-check"] if params.file and not params.file.has_hash else []
+        if state.revision:
+            options += ["--bump-revision", str(max(1, state.revision - restored)), "--mark-compacted"]
+        if params.file and not params.file.has_hash:
+            options.append("--skip-hash-check")
         try:
             _archives(run).mkdir(mode=0o700, exist_ok=True)
             for node, member in params.members.items():
@@ -231,7 +237,8 @@ class EtcdRestore(Runbook):
                 self.state.stopping[node] = True
                 run.save()
                 try:
-                    (driver := self._driver(run, node)).stop(is_first=True)
+                    driver = self._driver(run, node)
+                    driver.stop(is_first=True)
                     driver.check_report()
                 except CtlError as error:
                     error.add_hint(self._needs.if_unreachable if error.code == "command_failed" else "")
@@ -254,7 +261,8 @@ class EtcdRestore(Runbook):
     def _load(self, run: Run) -> str:
         """Load the new data, except on members that a person has started and that already serve the new cluster."""
         waiting = self._not_restored(run) if self.state.serves else self._nodes
-        for node in (driven := self._driven(run)):
+        driven = self._driven(run)
+        for node in driven:
             if node in waiting:
                 self._load_member(run, node)
         asked = [node for node in self._nodes if node not in driven]
@@ -266,7 +274,8 @@ class EtcdRestore(Runbook):
         The member is stopped again unless this process has seen it stopped, because it may have been started
         meanwhile.
         """
-        if not (driver := self._driver(run, node)).has_stopped or driver.machine.listens():
+        driver = self._driver(run, node)
+        if not driver.has_stopped or driver.machine.listens():
             driver.stop()
         self._act(run, node, "load")
         self._loaded.add(node)
@@ -344,10 +353,13 @@ class EtcdRestore(Runbook):
             return None
         again = run.poll(_ELECTS_S, every_s=0.5)
         while True:
-            self._note_serving(run, clusters := self._clusters(run))
+            clusters = self._clusters(run)
+            self._note_serving(run, clusters)
             if self.state.serves:
                 return _SERVES
-            if len(listening(self.params.members).keys() - clusters.keys()) < majority(len(self._nodes)) or not again():
+            running_silently = listening(self.params.members).keys() - clusters.keys()
+            may_elect = len(running_silently) >= majority(len(self._nodes))
+            if not may_elect or not again():
                 call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
                 return None
 
@@ -359,28 +371,49 @@ class EtcdRestore(Runbook):
         """
         state = self.state
         driven = self._driven(run)
-        old = self._clusters(run)
+        answering = self._clusters(run)
         if (successor := self._successor(run)) is not None:
             run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
         self._is_undoing = True
+        ran = {*state.running, *self._returned(run, answering)}
+
         touched = [node for node in driven if node in state.stopping and node not in state.back]
         loaded = touched if run.has_begun("load") else []
-        ran = {*state.running, *self._returned(run, old)}
-        typed = [node for node in self._nodes if node not in driven and node not in old]
-        asked = typed if run.has_begun("start") else []
-        stopped = [node for node in typed if node in asked or not self._driver(run, node).machine.listens()]
-        to_start = [node for node in (*touched, *stopped) if node in ran]
+        loaded_by_hand, stopped_by_hand = self._changed_by_hand(run, answering)
+        to_start = [node for node in (*touched, *stopped_by_hand) if node in ran]
+
         members = self._members(*self.params.left_out.values())
-        failed: dict[int, CtlError] = {}
-        phases: list[tuple[list[int], Callable[[int], object]]] = [
+        phases: list[_Phase] = [
             (loaded, lambda node: self._driver(run, node).stop()),
             (loaded, lambda node: self._act(run, node, "restore")),
-            (asked, lambda node: self._act(run, node, "stop restore", "stop it, and put its old data back")),
+            (loaded_by_hand, lambda node: self._act(run, node, "stop restore", "stop it, and put its old data back")),
             (to_start, lambda node: self._driver(run, node).start_as_before(members)),
         ]
+        failed = self._undo_in_phases(run, phases)
+        state.back = [*state.back, *(node for node in touched if node not in failed)]
+        run.save()
+        self._report_put_back(run, failed, left_to_person={*loaded_by_hand, *ran.intersection(stopped_by_hand)})
+
+    def _changed_by_hand(self, run: Run, answering: Collection[int]) -> tuple[list[int], list[int]]:
+        """Return the silent members that a person may have loaded, and those that a person may have stopped."""
+        driven = self._driven(run)
+        silent = [node for node in self._nodes if node not in driven and node not in answering]
+        if run.has_begun("start"):  # that step asks a person to stop, load and start
+            return silent, silent
+        return [], [node for node in silent if not self._driver(run, node).machine.listens()]
+
+    def _undo_in_phases(self, run: Run, phases: Sequence[_Phase]) -> dict[int, CtlError]:
+        """Carry out the phases in order, and return the members that failed. Later phases skip these members.
+
+        Raises:
+            CtlError: `point_of_no_return` if the restored cluster has formed meanwhile.
+        """
+        failed: dict[int, CtlError] = {}
         for nodes, act in phases:
-            for node in [node for node in nodes if node not in failed]:
+            for node in nodes:
+                if node in failed:
+                    continue
                 try:
                     act(node)
                 except CtlError as error:
@@ -388,16 +421,17 @@ class EtcdRestore(Runbook):
                         self._note_serving(run, self._clusters(run))
                         raise point_of_no_return(_SERVES) from error
                     failed[node] = error
-        state.back = [*state.back, *(node for node in touched if node not in failed)]
-        run.save()
-        if state.backup:  # without a quorum, a restarted member cannot send another snapshot
-            restore = Command("backup restore", state.backup)
+        return failed
+
+    def _report_put_back(self, run: Run, failed: Mapping[int, CtlError], *, left_to_person: Collection[int]) -> None:
+        if self.state.backup:  # without a quorum, a restarted member cannot send another snapshot
+            restore = Command("backup restore", self.state.backup)
             run.output.note(Advice("      the snapshot from step 1 is kept; to restore it", restore))
         if failed:
             reasons = "; ".join(error.message for error in failed.values())
             raise CtlError("command_failed", f"{node_list(sorted(failed), 'was', 'were')} not rolled back: {reasons}")
-        if asked := sorted({*asked, *ran.intersection(stopped)}):
-            run.output.warn(f"to finish the rollback of {node_list(asked)}, follow the instructions above")
+        if left_to_person:
+            run.output.warn(f"to finish the rollback of {node_list(sorted(left_to_person))}, follow the instructions above")
             run.session.exit_code = ExitCode.DEGRADED
 
     # -- members -----------------------------------------------------------------------------------
@@ -495,7 +529,8 @@ class EtcdRestore(Runbook):
             CtlError: `needs_operator` if the old cluster is back; `needs_attention` if a member in `started`
                 belongs to the old cluster.
         """
-        self._note_serving(run, clusters := self._clusters(run))
+        clusters = self._clusters(run)
+        self._note_serving(run, clusters)
         left = [node for node in self._nodes if clusters.get(node) != self._cluster_id]
         for node in started:
             self._driver(run, node).check_runs()
@@ -510,9 +545,19 @@ class EtcdRestore(Runbook):
         return left
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
-        known = {name: getattr(self.state, name) for name in ("snapshot", "snapshot_revision", "backup", "retired", "hash")}
-        more = {"nodes": self._nodes, "revision": self.state.revision_now, "bumped": self.params.etcdutl.bumps}
-        return {"cluster_id": self._cluster_id} | known | more | {"left_out": sorted(self.params.given_up)}
+        state = self.state
+        return {
+            "cluster_id": self._cluster_id,
+            "snapshot": state.snapshot,
+            "snapshot_revision": state.snapshot_revision,
+            "backup": state.backup,
+            "retired": state.retired,
+            "hash": state.hash,
+            "nodes": self._nodes,
+            "revision": state.revision_now,
+            "bumped": self.params.etcdutl.bumps,
+            "left_out": sorted(self.params.given_up),
+        }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
         reload = "need no restart, because their watches end and they reload their keys"

@@ -25,7 +25,7 @@ from raftctl.client.parallel import call_all
 from raftctl.cluster.observation import Observation
 from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.etcd.etcdutl import TO_GET_ETCDUTL, Etcdutl
-from raftctl.runbook.etcd.machine import CONNECT_S, EtcdState, check_machines, drivers_work, locate
+from raftctl.runbook.etcd.machine import CONNECT_S, EtcdState, Machine, check_machines, drivers_work, locate
 from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs
 from raftctl.runbook.framework import Plan
 from raftctl.runbook.journal import RunFile, read_runs, runs_path
@@ -148,20 +148,54 @@ def restores(cluster: str) -> list[RunFile]:
 def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
     """Return the plan; see `Runbook.plan`."""
     cluster = session.settings.context_name or ""
-    best = best_copy(observed)
-    file = params.file
-    nodes = sorted(params.members)
     running = listening(params.members)
     earlier = restores(cluster)
-    present = highest_revision(observed)
+    size = _database_bytes(params, observed)
+    state = _first_state(params, session, observed, running, earlier)
+    machines = [
+        locate(session, state, node, params.drivers[node], Place.of(member))
+        for node, member in sorted(params.members.items())
+    ]
+    findings = [
+        *_source_rules(params, observed),
+        members_known(observed, running, moved=params.given_up),
+        left_out_stopped(listening(params.given_up)),
+        *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
+        _has_space((size + LOG_BYTES) * (len(params.members) + 1) + size),
+        *drivers_work(machines, check_machines(session, machines), Needs(load_bytes=state.load_bytes)),
+        _no_other_restore(earlier),
+        no_lock(observed, NO_NODE, lock_holder) if observed.statuses else _LOCK_UNKNOWN,
+    ]
+    source = Path(params.file.path).name if params.file else "a survivor"
+    return Plan(
+        what=f"restore cluster {cluster} from {source}",
+        findings=findings,
+        steps=_sentences(params, observed, state, machines),
+        notes=[*_losses(params, observed), *_cautions(params, session, observed, state)],
+        state=state,
+    )
+
+
+def _database_bytes(params: EtcdRestoreParams, observed: Observation) -> int:
+    """Return the size of the snapshot, or of the best surviving database if that is larger."""
+    best = best_copy(observed)
+    of_survivor = best.etcd.size_bytes if best and best.etcd else 0
+    of_file = params.file.size_bytes if params.file else 0
+    return max(of_file, of_survivor)
+
+
+def _first_state(
+    params: EtcdRestoreParams, session: Session, observed: Observation, running: Iterable[int], earlier: Sequence[RunFile]
+) -> EtcdRestoreState:
+    """Return the state with which the run begins. `earlier` has this machine's other restores of the cluster."""
+    known = max(highest_revision(observed), session.etcd.identity.known.revision)
+    of_file = params.file.revision if params.file else 0
     # Earlier restores count, so that restoring the same file twice gives a higher revision.
-    given = [state_of(run.began.facts, EtcdRestoreState).revision for run in earlier]
-    known = max(present, session.etcd.identity.known.revision)
-    highest = max(known, file.revision if file else 0, *given)
-    size = max(file.size_bytes if file else 0, best.etcd.size_bytes if best and best.etcd else 0)
-    state = EtcdRestoreState(
-        cluster=cluster,
-        initial_cluster=initial_cluster_of(params.members[node] for node in nodes),
+    of_earlier = [state_of(run.began.facts, EtcdRestoreState).revision for run in earlier]
+    highest = max(known, of_file, *of_earlier)
+    return EtcdRestoreState(
+        cluster=session.settings.context_name or "",
+        initial_cluster=initial_cluster_of(params.members[node] for node in sorted(params.members)),
         revision=highest + params.bump if params.etcdutl.bumps else 0,
         running=[*running],
         old_id=session.etcd.identity.id,
@@ -169,60 +203,58 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         had_quorum=observed.quorum.reached,
         token=secrets.token_hex(8),
         retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
-        load_bytes=size + 2 * LOG_BYTES,
+        load_bytes=_database_bytes(params, observed) + 2 * LOG_BYTES,
     )
-    machines = [locate(session, state, node, params.drivers[node], Place.of(params.members[node])) for node in nodes]
-    unfinished = [run.run_id for run in earlier if run.next_commands]
-    findings = [
-        *([quorum_lost(observed)] if file is None else _rules_of(params, file)),
-        members_known(observed, running, moved=params.given_up),
-        left_out_stopped(listening(params.given_up)),
-        *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
-        _has_space((size + LOG_BYTES) * (len(nodes) + 1) + size),
-        *drivers_work(machines, check_machines(session, machines), Needs(load_bytes=state.load_bytes)),
-        finding(
-            "no-other-restore", not unfinished, f"unfinished: {listed(unfinished)}", "no other restore", overridable=True
-        ),
-        no_lock(observed, NO_NODE, lock_holder) if observed.statuses else _LOCK_UNKNOWN,
-    ]
+
+
+def _sentences(
+    params: EtcdRestoreParams, observed: Observation, state: EtcdRestoreState, machines: Sequence[Machine]
+) -> list[Hint]:
+    """Return the steps as the plan lists them."""
+    file = params.file
+    nodes = sorted(params.members)
+    best = best_copy(observed)
     source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
     bumped = f", at revision {state.revision}, with all earlier revisions compacted" if state.revision else ""
     saved = f"of node {best.node_id} in the directory of the journal" if best else "if a member answers by then"
     places = [f"node {one.node} ({one.place.name} at {one.place.client_url}) {one.how_driven}" for one in machines]
-    steps: list[Hint] = [
+    return [
         f"save a snapshot {saved}",
         f"prepare the new data of {node_list(nodes)} from {source}{bumped}",
         f"stop {node_list(nodes)}",
         Advice(*(f"replace the data of {place}" for place in places)),
         "start the members as a new cluster (no rollback is possible once a majority runs)",
-        f"compare their data, and switch context {cluster} to the new cluster",
-    ]
-    notes = _losses(params, observed, present)
-    if known > present:
-        notes.append(f"this context has seen revision {known}, so a member that does not answer has newer data")
-    if params.quota_bytes and (restored := file.size_bytes if file else size) > params.quota_bytes * QUOTA_SHARE_MAX:
-        sizes = f"the database has {human_bytes(restored)}, and the quota is {human_bytes(params.quota_bytes)}"
-        notes.append(f"{sizes}, so etcd may refuse writes until you compact and defragment it")
-    if file is not None and session.settings.user is not None:
-        notes.append("users, passwords and roles go back to those in the snapshot")
-    what = f"restore cluster {cluster} from {Path(file.path).name if file else 'a survivor'}"
-    return Plan(what=what, findings=findings, steps=steps, notes=notes, state=state)
-
-
-def _rules_of(params: EtcdRestoreParams, file: SnapshotFile) -> list[Finding]:
-    wanted = "the file ends with its hash"
-    hint = "if the file is a copy of member/snap/db, add --override snapshot-intact"
-    known = [*params.members.values(), *params.left_out.values(), *params.before.values()]
-    return [
-        finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted, overridable=True)
-        if file.has_hash
-        else unknown("snapshot-intact", "the file has no hash, or is truncated", wanted, hint=hint, overridable=True),
-        same_cluster(_peer_urls(file.members), _peer_urls(known), params.own_urls),
+        f"compare their data, and switch context {state.cluster} to the new cluster",
     ]
 
 
-def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> list[Hint]:
+def _source_rules(params: EtcdRestoreParams, observed: Observation) -> list[Finding]:
+    """Return the rules for the data that is restored: that of a survivor, or that of a file."""
     file = params.file
+    if file is None:
+        return [quorum_lost(observed)]
+    known = [*params.members.values(), *params.left_out.values(), *params.before.values()]
+    return [_snapshot_intact(file), same_cluster(_peer_urls(file.members), _peer_urls(known), params.own_urls)]
+
+
+def _snapshot_intact(file: SnapshotFile) -> Finding:
+    wanted = "the file ends with its hash"
+    if file.has_hash:
+        return finding("snapshot-intact", True, f"{human_bytes(file.size_bytes)}, verified", wanted, overridable=True)
+    hint = "if the file is a copy of member/snap/db, add --override snapshot-intact"
+    return unknown("snapshot-intact", "the file has no hash, or is truncated", wanted, hint=hint, overridable=True)
+
+
+def _no_other_restore(earlier: Sequence[RunFile]) -> Finding:
+    unfinished = [run.run_id for run in earlier if run.next_commands]
+    measured = f"unfinished: {listed(unfinished)}"
+    return finding("no-other-restore", not unfinished, measured, "no other restore", overridable=True)
+
+
+def _losses(params: EtcdRestoreParams, observed: Observation) -> list[Hint]:
+    """Return the notes that say which data is lost, and which is kept."""
+    file = params.file
+    present = highest_revision(observed)
     left = sorted(params.given_up)
     notes = list[Hint]()
     if file is None:
@@ -240,6 +272,21 @@ def _losses(params: EtcdRestoreParams, observed: Observation, present: int) -> l
     notes.append("nothing is deleted: the old data stays in each data directory, as retired-TIME")
     if left:
         notes.append(never_start(left))
+    return notes
+
+
+def _cautions(params: EtcdRestoreParams, session: Session, observed: Observation, state: EtcdRestoreState) -> list[str]:
+    """Return the notes on newer data, on the quota and on passwords, as far as they apply."""
+    notes = []
+    known = state.known_revision or 0
+    if known > highest_revision(observed):
+        notes.append(f"this context has seen revision {known}, so a member that does not answer has newer data")
+    restored_bytes = params.file.size_bytes if params.file else _database_bytes(params, observed)
+    if params.quota_bytes and restored_bytes > params.quota_bytes * QUOTA_SHARE_MAX:
+        sizes = f"the database has {human_bytes(restored_bytes)}, and the quota is {human_bytes(params.quota_bytes)}"
+        notes.append(f"{sizes}, so etcd may refuse writes until you compact and defragment it")
+    if params.file is not None and session.settings.user is not None:
+        notes.append("users, passwords and roles go back to those in the snapshot")
     return notes
 
 

@@ -52,9 +52,15 @@ class StaticPod(msgspec.Struct, frozen=True):
         """
         data, wal = directories_of(reported) if reported else (self.data_dir, self.wal_dir)
         variables = [*names, *manifest_variables(Path(self.manifest))]
-        variables += [f"{name}={value}" for name, value in (("DATA_DIR", data), ("WAL_DIR", wal)) if value]
+        if data:
+            variables.append(f"DATA_DIR={data}")
+        if wal:
+            variables.append(f"WAL_DIR={wal}")
         script = KUBEADM_SCRIPT.name if self.data_dir is None else str(KUBEADM_SCRIPT)
-        return [*["env"] * bool(variables), *variables, "sh", script, verb, *filter(None, [argument])]
+        command = ["sh", script, verb]
+        if argument:
+            command.append(argument)
+        return ["env", *variables, *command] if variables else command
 
     @property
     def copy_command(self) -> str:
