@@ -13,7 +13,7 @@ from raftctl.session import Session
 
 def explain_runbook(session: Session, observed: Observation, runbook: Runbook, plan: Plan) -> None:
     """Explain a runbook. By default the effect is that `plan.node` is away for a while."""
-    meaning = (_rejoin if runbook.rebuilds else _one_away)(observed, plan.node)
+    meaning = _rejoin(observed, plan.node) if runbook.rebuilds else _one_away(observed, plan.node)
     named = msgspec.structs.replace(plan, name=runbook.name)
     show_explanations(session, [explanation_of(observed, meaning, named, runbook.params)])
 

@@ -352,7 +352,8 @@ def restated(error: CtlError, code: str, message: str, hint: Advice | None = Non
 
 def either(words: str, commands: Sequence[Command]) -> Advice:
     """Return the commands that continue a run, introduced by `words`."""
-    return Advice(words, *commands[:1], *(part for command in commands[1:] for part in ("or, to roll it back", command)))
+    rollbacks = [Advice("or, to roll it back", command) for command in commands[1:]]
+    return Advice(words, *commands[:1], *rollbacks)
 
 
 def is_running(path: Path) -> bool:
@@ -395,9 +396,21 @@ def _run_of(path: Path, data: bytes) -> RunFile:
         began = msgspec.convert(records[0] if records else {}, RunBegun)
     except msgspec.ValidationError:
         version = records[0].get("journal")  # a later format may give its fields other types
-        is_later = isinstance(version, int) and version > FORMAT
-        began, broken_at = (RunBegun(journal=records[0]["journal"]), broken_at) if is_later else (RunBegun(), 1)
-    return RunFile(path.stem, path, tuple(records), broken_at, previous, len(whole) + len(newline), len(torn), began)
+        if isinstance(version, int) and version > FORMAT:
+            began = RunBegun(journal=version)
+        else:
+            began = RunBegun()
+            broken_at = 1
+    return RunFile(
+        run_id=path.stem,
+        path=path,
+        records=tuple(records),
+        broken_at=broken_at,
+        head=previous,
+        whole_bytes=len(whole) + len(newline),
+        torn_bytes=len(torn),
+        began=began,
+    )
 
 
 def _checked(line: bytes, previous: str, number: int) -> Record | None:

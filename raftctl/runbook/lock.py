@@ -45,8 +45,18 @@ from raftctl.text import human_seconds, printable
 _RENEW_AFTER_S: Final = TTL_S / 4
 _CLUSTER_UNWRITABLE: Final = frozenset(
     {
-        *("no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"),
-        *("unreachable", "overloaded", "raft_stopped", "recovering", "blank", "shutting_down", "timed_out"),
+        "no_leader",
+        "no_quorum",
+        "not_leader",
+        "leadership_lost",
+        "transfer_in_progress",
+        "unreachable",
+        "overloaded",
+        "raft_stopped",
+        "recovering",
+        "blank",
+        "shutting_down",
+        "timed_out",
         "writes_refused",
     }
 )
@@ -85,10 +95,11 @@ class HeldLock(msgspec.Struct, frozen=True):
         """Return what to do about a lock that has not expired."""
         run = printable(self.holder.run)
         stage = self.holder.stage
-        if has_journal(self.holder.run) and not is_running((file := find_run(self.holder.run)).path):
-            return either("the run's process is gone, so resume the run", file.next_commands)
         if has_journal(self.holder.run):
-            return Advice("wait for the run, which is in progress on this machine")
+            file = find_run(self.holder.run)
+            if is_running(file.path):
+                return Advice("wait for the run, which is in progress on this machine")
+            return either("the run's process is gone, so resume the run", file.next_commands)
         if stage is None:
             return Advice(
                 "wait for the run",
@@ -200,7 +211,8 @@ class ClusterLock:
             CtlError: `locked` if another run holds the lock, with the holder, host, start and expiry. Errors
                 of the cluster are raised too.
         """
-        with ignoring("writes_refused", *(_CLUSTER_UNWRITABLE if resuming else ())):
+        tolerated = _CLUSTER_UNWRITABLE if resuming else {"writes_refused"}
+        with ignoring(*tolerated):
             self._take(force=force, resuming=resuming)
         self.is_taken = True
 
@@ -387,14 +399,21 @@ class NoLock(ClusterLock):
 
 def current_run(session: Session, observed: Observation) -> RunSummary | None:
     """Return the run that is in progress or has stopped. Return None if there is no such run, or if no node can tell."""
-    if observed.is_etcd:
-        held = visible_lock(session, observed)
-        run = held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
-    else:
-        informed = [node.status for node in observed.nodes if node.status is not None and "run" in (node.raw or {})]
-        latest = max(informed, key=lambda status: index_of(status.applied), default=None)
-        run = latest.run if latest is not None else None
+    run = _run_in_lock(session, observed) if observed.is_etcd else _run_in_status(observed)
     return None if run is None or is_over(run.id) else run
+
+
+def _run_in_lock(session: Session, observed: Observation) -> RunSummary | None:
+    held = visible_lock(session, observed)
+    return held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
+
+
+def _run_in_status(observed: Observation) -> RunSummary | None:
+    """Return the run according to the node that has applied most, among those whose status has the field `run`."""
+    informed = [node.status for node in observed.nodes if node.status is not None and "run" in (node.raw or {})]
+    if not informed:
+        return None
+    return max(informed, key=lambda status: index_of(status.applied)).run
 
 
 def visible_lock(session: Session, observed: Observation) -> HeldLock | None:

@@ -68,11 +68,18 @@ def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[s
     for at, word in enumerate(words):
         if at >= joined_from:
             filled.append(joined.fill(word + " ", values)[:-1])
-        elif _TAKES_SCRIPT & {*programs[:at]} and (_SCRIPT_OPTION.fullmatch(words[at - 1]) or word.startswith("--command=")):
+        elif _is_script(words, at):
             filled.append(script(word).fill(word, values))
         else:
             filled.append(word.format_map(values))
     return filled
+
+
+def _is_script(words: Sequence[str], at: int) -> bool:
+    """Return whether the word at a position is the script of a program such as `sh -c`."""
+    if not any(word.rpartition("/")[2] in _TAKES_SCRIPT for word in words[:at]):
+        return False
+    return _SCRIPT_OPTION.fullmatch(words[at - 1]) is not None or words[at].startswith("--command=")
 
 
 def check_harmless(value: str, what: str, where: str) -> None:

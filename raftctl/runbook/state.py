@@ -59,7 +59,10 @@ def facts_of(state: State) -> Facts:
     """Return a state as journals hold it."""
     facts: Facts = {}
     for name, value in msgspec.to_builtins(state, str_keys=True).items():
-        facts |= {f"{name}{node}": one for node, one in value.items()} if name.endswith("_") else {name: value}
+        if name.endswith("_"):
+            facts |= {f"{name}{node}": one for node, one in value.items()}
+        else:
+            facts[name] = value
     return facts
 
 
@@ -71,10 +74,12 @@ def state_of(facts: Mapping[str, Any], kind: type[S]) -> S:
     """
     fields: Facts = {}
     for name, value in facts.items():
+        if value is None:
+            continue
         stem, _, node = name.rpartition("_")
-        if value is not None and node.isdecimal():
+        if node.isdecimal():
             fields.setdefault(f"{stem}_", {})[node] = value
-        elif value is not None:
+        else:
             fields[name] = value
     try:
         with signals.deferred():

@@ -65,24 +65,32 @@ class Drain(Runbook):
         node = self._node
         check_member(observed, node)
         status = observed.status(node)
+        campaigned = status is None or status.runtime_config.enable_elect
         if self.params.undo:
+            what = f"undo the drain of node {node} of cluster {observed.cluster}"
             findings = [target_member(observed, node), no_lock(observed, node, lock_holder)]
             steps = [f"allow node {node} to become leader again"]
-            what = f"undo the drain of node {node} of cluster {observed.cluster}"
+            has_work = status is None or not campaigned
         else:
-            findings = away_rules(observed, node, lock_holder)
-            steps = [
-                f"keep node {node} from starting elections (enable_elect), until a restart or drain --undo",
-                f"transfer leadership from node {node}, preferably to the undrained voter with the smallest lag"
-                if observed.leads(node)
-                else f"node {node} is not the leader, so no transfer is needed",
-                f"node {node} still votes and replicates, and can be stopped while the others have a quorum",
-            ]
             what = f"drain node {node} of cluster {observed.cluster}"
-        campaigned = status is None or status.runtime_config.enable_elect
+            findings = away_rules(observed, node, lock_holder)
+            steps = self._sentences(leads=observed.leads(node))
+            has_work = campaigned or observed.leads(node)
         state = DrainState(cluster=observed.cluster, campaigned=campaigned)
-        has_work = status is None or (not campaigned if self.params.undo else campaigned or observed.leads(node))
         return Plan(what=what, findings=findings, steps=steps, tier=Tier.MODERATE, state=state, has_work=has_work)
+
+    def _sentences(self, *, leads: bool) -> list[str]:
+        """Return the steps of a drain as the plan lists them."""
+        node = self._node
+        if leads:
+            transfer = f"transfer leadership from node {node}, preferably to the undrained voter with the smallest lag"
+        else:
+            transfer = f"node {node} is not the leader, so no transfer is needed"
+        return [
+            f"keep node {node} from starting elections (enable_elect), until a restart or drain --undo",
+            transfer,
+            f"node {node} still votes and replicates, and can be stopped while the others have a quorum",
+        ]
 
     def steps(self) -> Sequence[Step]:
         node = self._node

@@ -123,39 +123,37 @@ class FinishRecovery(Runbook):
         ]
 
     def _rules(self, session: Session, observed: Observation) -> list[Finding]:
-        wanted = self.params.cluster_id
         nodes = sorted({self.params.first, *self.params.members})
         statuses = {node: observed.status(node) for node in nodes} | self._at_new_addresses(session, observed)
-        strangers = {
-            node: f"{report.management} {report.silence}"
-            for node in nodes
-            if (report := observed.report(node)) and report.is_misplaced
-        }
-        strangers |= {
-            node: f"node {node} belongs to cluster {status.cluster_id[:8]}"
-            for node, status in statuses.items()
-            if status is not None and status.cluster_id not in {"", wanted}
-        }
-        silent = [node for node, status in sorted(statuses.items()) if status is None and node not in strangers]
-        emptied = [node for node, status in statuses.items() if status is not None and observed.is_new_incarnation(status)]
-        text = "; ".join(strangers[node] for node in sorted(strangers)) or f"all belong to cluster {wanted[:8]}, or to none"
-        join = EngineCommand("new-cluster", config="node.toml", join=wanted)
-        known = [*filter(None, statuses.values())]
-        remedy = Advice(*(site_among(known, node).while_stopped(f"node {node}", join) for node in sorted(strangers)))
-        if self.params.first in strangers:  # the first node holds the data from which the cluster continues
-            remedy = Advice(
-                f"keep the data of node {self.params.first}, and check that this plan was the one carried out there"
-            )
-        prepared = f"every node is part of cluster {wanted[:8]}, or empty"
-        running = node_list(silent, "does not answer", "do not answer") if silent else "every node answers"
-        start = f"start {node_list(silent)}" if silent else ""
-        kept = f"{node_list(emptied)} returned without data" if emptied else "every member has its data"
-        rejoin = Command("rejoin-node", emptied[0]) if emptied else ""
-        return [
-            finding("all-prepared", not strangers, text, prepared, hint=remedy),
-            finding("all-running", not silent, running, "every node runs", hint=start),
-            finding("members-kept-data", not emptied, kept, "no member came back with another data directory", hint=rejoin),
-        ]
+        answers = {node: status for node, status in statuses.items() if status is not None}
+        strangers = self._strangers(observed, nodes, answers)
+        silent = [node for node in nodes if node not in answers and node not in strangers]
+        emptied = [node for node, status in answers.items() if observed.is_new_incarnation(status)]
+        return [self._all_prepared(strangers, [*answers.values()]), _all_running(silent), _members_kept_data(emptied)]
+
+    def _strangers(self, observed: Observation, nodes: Sequence[int], answers: Mapping[int, NodeStatus]) -> dict[int, str]:
+        """Return a sentence for each node that belongs to another cluster, or at whose address another node answers."""
+        strangers = {}
+        for node in nodes:
+            status = answers.get(node)
+            report = observed.report(node)
+            if status is not None and status.cluster_id not in {"", self.params.cluster_id}:
+                strangers[node] = f"node {node} belongs to cluster {status.cluster_id[:8]}"
+            elif report is not None and report.is_misplaced:
+                strangers[node] = f"{report.management} {report.silence}"
+        return strangers
+
+    def _all_prepared(self, strangers: Mapping[int, str], statuses: Sequence[NodeStatus]) -> Finding:
+        first = self.params.first
+        if first in strangers:  # the first node holds the data from which the cluster continues
+            remedy = Advice(f"keep the data of node {first}, and check that this plan was the one carried out there")
+        else:
+            join = EngineCommand("new-cluster", config="node.toml", join=self.params.cluster_id)
+            remedy = Advice(*(site_among(statuses, node).while_stopped(f"node {node}", join) for node in strangers))
+        cluster = self.params.cluster_id[:8]
+        measured = "; ".join(strangers.values()) or f"all belong to cluster {cluster}, or to none"
+        wanted = f"every node is part of cluster {cluster}, or empty"
+        return finding("all-prepared", not strangers, measured, wanted, hint=remedy)
 
     def _warnings(self, observed: Observation) -> Iterator[Finding]:
         count = len(self._voters(observed))
@@ -213,8 +211,12 @@ class FinishRecovery(Runbook):
         return are("voter", self.state.voters)
 
     def _prove(self, run: Run) -> str:
-        proofs = self.state.proofs = {node: prove_equal(run, node) for node in self._others_than_leader(run)}
-        return next((str(one) for one in proofs.values() if not one.equal), f"the data is equal on {len(proofs) + 1} nodes")
+        proofs = {node: prove_equal(run, node) for node in self._others_than_leader(run)}
+        self.state.proofs = proofs
+        for proof in proofs.values():
+            if not proof.equal:
+                return str(proof)
+        return f"the data is equal on {len(proofs) + 1} nodes"
 
     def _others_than_leader(self, run: Run) -> list[int]:
         """Return the named nodes and the other voters that are up."""
@@ -234,13 +236,34 @@ class FinishRecovery(Runbook):
         }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
-        proofs = [*data["proofs"].values()]
-        proved = [
-            Detail(f"  proof:     {one['algorithm']} {one['digest']} on {len(proofs) + 1} nodes") for one in proofs[:1]
-        ]
-        unproved: list[Part] = [no_proof(one) for one in proofs if not one.get("equal", True)]
         return [
             f"Cluster {data['cluster']} ({data['cluster_id'][:8]}) has {len(data['voters'])} voters: {node_list(data['voters'])}.",
-            *(unproved[:1] or proved),
+            *_proof_lines([*data["proofs"].values()]),
             Labelled("  next:      ", Advice("take a backup", Command("backup save", Placeholder("DIR/")))),
         ]
+
+
+def _all_running(silent: Sequence[int]) -> Finding:
+    wanted = "every node runs"
+    if not silent:
+        return finding("all-running", True, "every node answers", wanted)
+    measured = node_list(silent, "does not answer", "do not answer")
+    return finding("all-running", False, measured, wanted, hint=f"start {node_list(silent)}")
+
+
+def _members_kept_data(emptied: Sequence[int]) -> Finding:
+    wanted = "no member came back with another data directory"
+    if not emptied:
+        return finding("members-kept-data", True, "every member has its data", wanted)
+    measured = f"{node_list(emptied)} returned without data"
+    return finding("members-kept-data", False, measured, wanted, hint=Command("rejoin-node", emptied[0]))
+
+
+def _proof_lines(proofs: Sequence[Mapping[str, Any]]) -> list[Part]:
+    """Return the first proof that failed, or else one line for all. A single voter has no proof."""
+    for proof in proofs:
+        if not proof.get("equal", True):
+            return [no_proof(proof)]
+    if not proofs:
+        return []
+    return [Detail(f"  proof:     {proofs[0]['algorithm']} {proofs[0]['digest']} on {len(proofs) + 1} nodes")]

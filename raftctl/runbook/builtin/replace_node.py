@@ -79,7 +79,8 @@ class ReplaceNode(Runbook):
         self.command = Command("replace-node", params.old, with_=new)
 
     def still_holds(self, observed: Observation) -> bool:
-        return is_settled(observed) and (observed.role(self.params.new), observed.role(self.params.old)) == ("voter", "-")
+        is_replaced = observed.role(self.params.new) == Role.VOTER and observed.role(self.params.old) == Role.NONE
+        return is_settled(observed) and is_replaced
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         is_changed = "replace" in progress.begun and self.params.new in observed.membership.voters
@@ -129,23 +130,11 @@ class ReplaceNode(Runbook):
 
     def _rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
         old = self.params.old
-        new = self.params.new
-        membership = observed.membership
-        voters = membership.voters
-        is_new = new not in voters and new != old
-        known = membership.nodes.get(new)
-        same = new not in membership.learners or known == self.params.address
-        measured = "it is a voter" if new in voters else "not a member" if known is None else f"a learner at {known.raft}"
-        places = {self.params.address.raft, self.params.address.management}
-        taken = [node for node, one in membership.nodes.items() if node != new and {one.raft, one.management} & places]
+        voters = observed.membership.voters
         return [
             finding("target-voter", old in voters, are("voter", voters), f"node {old} is a voter"),
-            finding(
-                "new-node", is_new and same, f"node {new}: {measured}", "not a member yet, or a learner at this address"
-            ),
-            finding(
-                "new-address", not taken, node_list(taken, "uses it", "use it") if taken else "unused", "an unused address"
-            ),
+            self._new_node(observed),
+            self._new_address(observed),
             one_leader(observed),
             config_settled(observed, old),
             others_healthy(observed, old),
@@ -153,6 +142,27 @@ class ReplaceNode(Runbook):
             quorum_without_target(observed, old),
             no_lock(observed, old, lock_holder),
         ]
+
+    def _new_node(self, observed: Observation) -> Finding:
+        new = self.params.new
+        membership = observed.membership
+        known = membership.nodes.get(new)
+        is_learner_elsewhere = new in membership.learners and known != self.params.address
+        is_fit = new != self.params.old and new not in membership.voters and not is_learner_elsewhere
+        if new in membership.voters:
+            measured = "it is a voter"
+        elif known is None:
+            measured = "not a member"
+        else:
+            measured = f"a learner at {known.raft}"
+        return finding("new-node", is_fit, f"node {new}: {measured}", "not a member yet, or a learner at this address")
+
+    def _new_address(self, observed: Observation) -> Finding:
+        places = {self.params.address.raft, self.params.address.management}
+        others = {node: address for node, address in observed.membership.nodes.items() if node != self.params.new}
+        users = [node for node, address in others.items() if address.raft in places or address.management in places]
+        measured = node_list(users, "uses it", "use it") if users else "unused"
+        return finding("new-address", not users, measured, "an unused address")
 
     # -- before the change -------------------------------------------------------------------------
 
@@ -172,10 +182,11 @@ class ReplaceNode(Runbook):
             if new in observed.membership.learners:
                 run.client.remove_member(new, expect=same_members(observed), wait_s=BARRIER_WAIT_S)
 
+        def is_removed(observed: Observation) -> bool:
+            return is_settled(observed) and observed.role(new) == Role.NONE
+
         if not self.state.was_learner:
-            reach(
-                run, lambda seen: is_settled(seen) and seen.role(new) == Role.NONE, remove, f"node {new} is still a learner"
-            )
+            reach(run, is_removed, remove, f"node {new} is still a learner")
 
     def _catch_up(self, run: Run) -> str:
         new = self.params.new

@@ -54,7 +54,8 @@ class RollingReboot(RollingRestart):
     def _try_tools(self, run: Run, *, node: int) -> None:
         machine = SshDriver(run, node)
         here = Path(_BOOT_ID)
-        if [*map(run.host_of, run.client.observe().membership.members)].count(machine.host) > 1:
+        hosts = [run.host_of(member) for member in run.client.observe().membership.members]
+        if hosts.count(machine.host) > 1:
             raise CtlError("command_failed", f"{machine.host} has several nodes, which a reboot would stop together")
         machine.check()
         if here.exists() and here.read_text("ascii").strip() == _boot_id(machine):
@@ -66,7 +67,8 @@ class RollingReboot(RollingRestart):
         driver = self._driver(run, node)
         now = _boot_id(machine)
         if node not in self.state.boot_ids:
-            self.state.boot_ids[node], self.state.engine_runs[node] = now, run.client.status(node).engine_run
+            self.state.engine_runs[node] = run.client.status(node).engine_run
+            self.state.boot_ids[node] = now
             run.save()
         if now == self.state.boot_ids[node]:
             if is_up(run.client, node):

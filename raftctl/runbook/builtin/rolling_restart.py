@@ -150,23 +150,11 @@ class RollingRestart(Runbook):
         unknown = [node for node in self.params.only if node not in members]
         voters = observed.membership.voters
         going = restart_order(observed, self.params.only)
-        check = EngineCommand("check-config", config="node.toml")
-        checks = [
-            site_among(observed.statuses, node).fit(check)
-            for node in going
-            if _with_alarm(observed, [node], "settings_invalid")
-        ]
         findings = [
             finding("target-member", not unknown and bool(going), are("member", members), "all nodes are members"),
             one_leader(observed),
             config_settled(observed, None),
-            finding(
-                "settings-valid",
-                not (refused := _with_alarm(observed, going, "settings_invalid")),
-                "; ".join(refused) or "no node reports an invalid node.toml",
-                "every node can start with its node.toml",
-                hint=Advice("correct the file", "to check it", *checks),
-            ),
+            _settings_valid(observed, going),
             all_healthy(observed),
             no_other_recovering(observed, NO_NODE),
             no_lock(observed, NO_NODE, lock_holder),
@@ -256,15 +244,31 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
     result is None if no node was left stopped.
     """
     order = restart_order(observed, only)
-    stopped = [node for node in order if [f"restart-{node}"] == progress.begun[-1:] and not observed.runs(node)]
-    if not stopped:
+    if not progress.begun:
         return None
-    facts = {
-        name: value
-        for name, value in progress.facts.items()
-        if not (node := name.rpartition("_")[2]).isdecimal() or int(node) in stopped
-    }
-    return RunProgress(facts | {"order": list(dict.fromkeys([*stopped, *order]))}, progress.begun[-1:])
+    last_step = progress.begun[-1]
+    stopped = next((node for node in order if last_step == f"restart-{node}"), None)
+    if stopped is None or observed.runs(stopped):
+        return None
+    facts = {name: value for name, value in progress.facts.items() if not _is_of_other_node(name, stopped)}
+    facts["order"] = [stopped, *(node for node in order if node != stopped)]
+    return RunProgress(facts, [last_step])
+
+
+def _is_of_other_node(fact: str, node: int) -> bool:
+    """Return whether the name of a fact ends with the id of another node, as `life_2` does for node 1."""
+    suffix = fact.rpartition("_")[2]
+    return suffix.isdecimal() and int(suffix) != node
+
+
+def _settings_valid(observed: Observation, nodes: Sequence[int]) -> Finding:
+    problems = _with_alarm(observed, nodes, "settings_invalid")
+    invalid = [node for node in nodes if _with_alarm(observed, [node], "settings_invalid")]
+    check = EngineCommand("check-config", config="node.toml")
+    checks = [site_among(observed.statuses, node).fit(check) for node in invalid]
+    measured = "; ".join(problems) or "no node reports an invalid node.toml"
+    hint = Advice("correct the file", "to check it", *checks)
+    return finding("settings-valid", not problems, measured, "every node can start with its node.toml", hint=hint)
 
 
 def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
@@ -282,5 +286,9 @@ def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]
 
 
 def _with_alarm(observed: Observation, nodes: Sequence[int], *codes: str) -> list[str]:
-    found = [(node, alarm) for node in nodes if (status := observed.status(node)) is not None for alarm in status.alarms]
-    return [f"node {node}: {alarm.detail}" for node, alarm in found if alarm.code in codes]
+    """Return a sentence for each alarm with one of these codes on these nodes."""
+    found = []
+    for node in nodes:
+        if (status := observed.status(node)) is not None:
+            found += [f"node {node}: {alarm.detail}" for alarm in status.alarms if alarm.code in codes]
+    return found

@@ -43,15 +43,18 @@ def sparing_others(run: Run, node: int, start: Callable[[int], object]) -> Itera
             if not (silent := silent_among(silent)):
                 return
         watched.clear()
-        run.note(message := f"{node_list(silent)} fell silent after the stop of node {node}")
+        message = f"{node_list(silent)} fell silent after the stop of node {node}"
+        run.note(message)
         with ignoring("command_failed", "config"):
-            for one in [*(other for other in silent if run.session.settings.node(other).stop), node]:
+            with_commands = [other for other in silent if run.session.settings.node(other).stop]
+            for one in [*with_commands, node]:
                 if silent_among(silent):
                     start(one)
                     with ignoring("not_observed"):
                         run.wait(lambda: not silent_among(silent), START_STOP_S, message)
+        since = "stayed so" if silent_among(silent) else "came back"
         hint = Advice(f"check which machine the commands of node {node} reach", see("status"))
-        raise CtlError("command_failed", f"{message}, and {'stayed so' if silent_among(silent) else 'came back'}", hint=hint)
+        raise CtlError("command_failed", f"{message}, and {since}", hint=hint)
 
     try:
         yield check

@@ -38,12 +38,9 @@ TIME_LIMIT_S: Final = 300.0
 """Limit for one command. A service manager gives a process 90 s to stop before it kills it."""
 SEEN_S: Final = 60.0
 """The time limit for the node to show the effect of a command. A start needs time to replay the log."""
-_NAMES: Final = frozenset(
-    {
-        *("node", "host", "cluster", "recover_until", "reason", "expect_boot", "retired"),
-        *("name", "initial_cluster", "member_id"),  # the placeholders for a member of etcd
-    }
-)
+_ETCD_NAMES: Final = frozenset({"name", "initial_cluster", "member_id"})
+_NAMES: Final = frozenset({"node", "host", "cluster", "recover_until", "reason", "expect_boot", "retired", *_ETCD_NAMES})
+"""The placeholders that a command may use."""
 _RETIRED: Final = re.compile(r"[\w.:@%+=,/~-]*retired-[0-9TZ-]+")
 _EXAMPLES: Final = {
     "stop": "ssh HOST sudo systemctl stop raft-engine",
@@ -95,11 +92,16 @@ def check_templates(
     Raises:
         CtlError: `config` if a command is missing or invalid.
     """
+    required = {"stop", "start"}
+    if wipes:
+        required.add("wipe")
+    if loads:
+        required |= {"load", "restore"}
     programs: dict[str, str] = {}
     for verb, example in examples.items():
         if getattr(entry, verb) is not None:
             programs[f"{verb} of node {node}"] = verb_words(entry, node, verb, dict.fromkeys(_NAMES, "x"))[0]
-        elif verb in {"stop", "start", *["wipe"] * wipes, *["load", "restore"] * loads}:
+        elif verb in required:
             message = f"the driver command needs contexts.{context}.nodes.{node}.{verb}"
             raise CtlError("config", message, hint=f"for example: {verb} = {example!r}")
     return programs

@@ -83,7 +83,7 @@ class ManualDriver(Driver):
         """
         limit = human_seconds(self.limit_s)
         if not is_so:
-            commands = first and self._site.fit(first), self._site.service(verb)
-            self.run.output.say(Advice(f"please {what}", *commands, f"waiting for at most {limit}"))
+            fitted = self._site.fit(first) if first is not None else None
+            self.run.output.say(Advice(f"please {what}", fitted, self._site.service(verb), f"waiting for at most {limit}"))
         is_harmless = verb == "start" and first is None
         self.run.wait(seen, self.limit_s, f"this was not done within {limit}: {what}", guarded=not is_harmless)

@@ -49,7 +49,8 @@ def _is_private_group(group: int) -> bool:
     for each user.
     """
     try:
-        found, user = grp.getgrgid(group), pwd.getpwuid(os.geteuid())
+        found = grp.getgrgid(group)
+        user = pwd.getpwuid(os.geteuid())
     except KeyError:
         return False
     return found.gr_name == user.pw_name and set(found.gr_mem) <= {user.pw_name}

@@ -72,10 +72,12 @@ class SshDriver(CommandDriver):
         status, stdout, stderr = run_on(self.host, checked, what, limit_s=self.limit_s, poll=self.run.poll, check=False)
         if status == 0:
             return stdout
-        hint = {
-            _NOT_INSTALLED: Advice("to install the service", Command("cluster apply")),
-            _OTHER_NODE: Advice(f"check where ~/.ssh/config and DNS send {self.host}"),
-        }.get(status, Advice("for the node's log", OtherCommand("ssh", self.host, f"sudo journalctl -n 50 -u {SERVICE}")))
+        if status == _NOT_INSTALLED:
+            hint = Advice("to install the service", Command("cluster apply"))
+        elif status == _OTHER_NODE:
+            hint = Advice(f"check where ~/.ssh/config and DNS send {self.host}")
+        else:
+            hint = Advice("for the node's log", OtherCommand("ssh", self.host, f"sudo journalctl -n 50 -u {SERVICE}"))
         raise CtlError("command_failed", f"{what} on {self.host} failed{last_lines(stdout + stderr)}", hint=hint)
 
     def _run(self, verb: str, more: Mapping[str, object] | None = None) -> str:

@@ -181,7 +181,8 @@ def progress_text(observed: Observation, target: int) -> str:
     replication = observed.replication(target)
     text = replication.condition if replication is not None else "no leader reports on it"
     if status is None:
-        return f"it does not answer; {'according to the leader: ' * (replication is not None)}{text}"
+        source = "according to the leader: " if replication is not None else ""
+        return f"it does not answer; {source}{text}"
     if status.stopped:
         return f"its engine is stopped; {text}"
     if rejected := [alarm.detail for alarm in status.alarms if alarm.code == "snapshot_rejected"]:

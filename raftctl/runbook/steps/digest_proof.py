@@ -80,7 +80,8 @@ def prove_equal(run: Run, target: int) -> Proof:
         _check_log(run, target)
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
     for attempt in range(MARKS_MAX + 1):
-        proof = _compare(run, target) if attempt or run.inherited_steps else _compare_installed(run, target)
+        tries_installed = attempt == 0 and not run.inherited_steps
+        proof = _compare_installed(run, target) if tries_installed else _compare(run, target)
         if proof is not None:
             if not proof.comparable:
                 run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
@@ -142,20 +143,21 @@ def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) 
     Raises:
         CtlError: `digest_mismatch` if the digests prove that the data differs.
     """
-    ours = found[other]
-    theirs = found[target]
-    if hashes_own_snapshot(ours.program) or hashes_own_snapshot(theirs.program):
-        return Proof(ours.index, ours.digest, ours.algorithm, leader, other, equal=ours.digest == theirs.digest)
-    if ours.digest != theirs.digest and not ours.is_comparable(theirs):
-        return Proof(ours.index, ours.digest, ours.algorithm, leader, other, equal=False, comparable=False)
-    if ours.digest != theirs.digest:
-        message = (
-            f"at entry {ours.index} node {target} has the digest {theirs.digest[:16]}…, "
-            f"but node {other} has {ours.digest[:16]}…"
-        )
-        hint = Advice(f"keep clients away from node {target}, and keep its old data", see("status"))
-        raise CtlError("digest_mismatch", message, hint=hint, measured={"leader": ours.digest, "target": theirs.digest})
-    return Proof(ours.index, ours.digest, ours.algorithm, leader, other)
+    of_other = found[other]
+    of_target = found[target]
+    proof = Proof(of_other.index, of_other.digest, of_other.algorithm, leader=leader, compared_with=other)
+    if of_other.digest == of_target.digest:
+        return proof
+    if hashes_own_snapshot(of_other.program) or hashes_own_snapshot(of_target.program):
+        return msgspec.structs.replace(proof, equal=False)
+    if not of_other.is_comparable(of_target):
+        return msgspec.structs.replace(proof, equal=False, comparable=False)
+    message = (
+        f"at entry {of_other.index} node {target} has the digest {of_target.digest[:16]}…, "
+        f"but node {other} has {of_other.digest[:16]}…"
+    )
+    hint = Advice(f"keep clients away from node {target}, and keep its old data", see("status"))
+    raise CtlError("digest_mismatch", message, hint=hint, measured={"leader": of_other.digest, "target": of_target.digest})
 
 
 def _furthest_voter(observed: Observation, target: int) -> int:
@@ -176,9 +178,8 @@ def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, Diges
     again = run.poll(PROOF_S, every_s=0.2)
     while True:
         late: dict[int, CtlError] = {}
-        for node, reply in run.client.digests(
-            [node for node in nodes if node not in found], index, wait_s=DIGEST_WAIT_S
-        ).items():
+        missing = [node for node in nodes if node not in found]
+        for node, reply in run.client.digests(missing, index, wait_s=DIGEST_WAIT_S).items():
             if isinstance(reply, DigestReply):
                 found[node] = reply
             elif reply.code == "timed_out":
@@ -189,11 +190,17 @@ def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, Diges
             return found
         observed = run.client.observe(full_timeout_for=late)
         for node in late:
-            status = observed.status(node)
-            is_behind = status is not None and index_of(status.applied) < (index or 0)
-            if status is not None and is_behind and (status.is_damaged or not observed.has_caught_up(node, math.inf)):
+            if _will_not_reach(observed, node, index or 0):
                 raise CtlError("digest_not_available", f"node {node} does not reach entry {index}")
         first = next(iter(late.values()))
         run.note(f"{first.message}; still waiting")
         if not again():
             raise first
+
+
+def _will_not_reach(observed: Observation, node: int, index: int) -> bool:
+    """Return whether a node has not applied an entry, and is damaged or does not follow the leader."""
+    status = observed.status(node)
+    if status is None or index_of(status.applied) >= index:
+        return False
+    return status.is_damaged or not observed.has_caught_up(node, math.inf)

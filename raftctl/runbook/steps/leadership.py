@@ -72,11 +72,12 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
         return observed.leader is not None and observed.leader.node_id != target
 
     failed_transfer = {"transfer_timed_out", "election_lost"}  # one slow disk sync of the successor is enough
-    now = leader_of(reach(run, another_leads, transfer, f"node {target} is still the leader", passing=failed_transfer))
+    observed = reach(run, another_leads, transfer, f"node {target} is still the leader", passing=failed_transfer)
+    successor = leader_of(observed)
     if not has_led:
         return HandOver(None, f"node {target} is not the leader")
     wait_for_writes(run, target, timeout_s)
-    return HandOver(now.node_id, f"node {now.node_id} leads term {now.term}")
+    return HandOver(successor.node_id, f"node {successor.node_id} leads term {successor.term}")
 
 
 def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
@@ -104,9 +105,10 @@ def add_learner(run: Run, node: int, address: Address) -> None:
         if observed.role(node) == Role.NONE:
             run.session.engine.add_learner(node, address, expect=same_members(observed), wait_s=0.0)
 
-    reach(
-        run, lambda observed: is_settled(observed) and observed.role(node) != Role.NONE, add, f"node {node} is not a member"
-    )
+    def is_member(observed: Observation) -> bool:
+        return is_settled(observed) and observed.role(node) != Role.NONE
+
+    reach(run, is_member, add, f"node {node} is not a member")
 
 
 def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target: int) -> BarrierReply:

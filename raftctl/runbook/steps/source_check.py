@@ -61,7 +61,8 @@ def check_source(run: Run, target: int) -> str:
     """
     begun = time.monotonic()
     observed = run.client.observe()
-    if not run.sources or (observed.leader is not None and observed.leader.node_id not in run.sources):
+    has_unconfirmed_leader = observed.leader is not None and observed.leader.node_id not in run.sources
+    if not run.sources or has_unconfirmed_leader:
         try:
             found, equal = retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
         except CtlError as error:
@@ -104,10 +105,11 @@ def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
     if len(intact) < 2 or not observed.quorum.reached:
         return source_agrees(0, {})
     source = leader_of(observed).node_id
+    witnesses = sorted({*intact} - {source})
     for node, side in _sides_to_prepare(observed, intact, target).items():
         with suppress(CtlError):  # an unprepared node, such as one before 0.6, merely reads its data once more
             run.session.engine.prepare_digest(node, side)
-    return source_agrees(source, _digests(run, observed, source, sorted({*intact} - {source}), target))
+    return source_agrees(source, _digests(run, observed, source, witnesses, target))
 
 
 def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
@@ -138,7 +140,9 @@ def _digests(run: Run, observed: Observation, source: int, witnesses: list[int],
     if (index := run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)) is None:
         return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
     found: dict[int, DigestReply] = {}
-    for node in (source, *sorted(witnesses, key=lambda node: node == target)):
+    needed = majority(len(observed.membership.voters))
+    target_last = sorted(witnesses, key=lambda node: node == target)
+    for node in (source, *target_last):
         try:
             found |= digests_at(run, [node], index)
         except CtlError as error:
@@ -146,8 +150,7 @@ def _digests(run: Run, observed: Observation, source: int, witnesses: list[int],
                 raise
             if node == source:  # it hands over leadership
                 raise CtlError("no_leader", f"the leader cannot read its data: {error.message}") from error
-        if sum(reply.digest == found[source].digest for reply in found.values()) >= majority(
-            len(observed.membership.voters)
-        ):
+        agreeing = [reply for reply in found.values() if reply.digest == found[source].digest]
+        if len(agreeing) >= needed:
             break
     return found

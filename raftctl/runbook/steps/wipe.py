@@ -90,16 +90,22 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
         run.note(f"node {target} was started before it could be wiped")
         state.wipe_order = None
     is_first = state.wipe_order is None
-    order = state.wipe_order = state.wipe_order or prepare()
+    if state.wipe_order is None:
+        state.wipe_order = prepare()
+    order = state.wipe_order
     run.save()
     try:
         state.retired_to = driver.wipe(order)
     except CtlError as error:
-        if is_first and not error.outcome_unknown and error.code != "command_failed" and driver.names_retired:
-            state.wipe_order = None  # refused: nothing was wiped
+        is_refusal = driver.names_retired and not error.outcome_unknown and error.code != "command_failed"
+        if is_first and is_refusal:  # nothing was wiped
+            state.wipe_order = None
             run.save()
             raise
-        if error.code == "lock_lost" or not (_has_run_since(run, target, order) and is_seen(run, state, target)):
+        if error.code == "lock_lost":
+            raise
+        was_wiped_anyway = _has_run_since(run, target, order) and is_seen(run, state, target)
+        if not was_wiped_anyway:
             raise
     if not driver.names_retired:
         is_seen(run, state, target)  # a person has wiped and started the node, so the node can report where its old data is
@@ -137,9 +143,11 @@ def is_seen(run: Run, state: WipeState, target: int) -> bool:
     def ask() -> tuple[NodeStatus, RetiredList | None]:
         status = run.client.status(target)
         listing = run.session.engine.retired([target])[target]
-        if isinstance(listing, CtlError) and listing.status != HTTPStatus.NOT_FOUND:
-            raise listing
-        return status, None if isinstance(listing, CtlError) else listing
+        if not isinstance(listing, CtlError):
+            return status, listing
+        if listing.status == HTTPStatus.NOT_FOUND:
+            return status, None
+        raise listing
 
     if state.wipe_order is None:
         return False
@@ -257,7 +265,8 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
     assert state.wipe_order is not None
     status = status_if_up(run.client, target)
     is_down = status is None
-    may_repeat = may_wipe and driver.undoes_wipes if status is None else recovers(status, state.wipe_order)
+    may_wipe_unseen = may_wipe and driver.undoes_wipes
+    may_repeat = may_wipe_unseen if status is None else recovers(status, state.wipe_order)
     if may_repeat and driver.names_retired and not state.ran_wiped:
         # If the node were started, it might catch up too far for an undo. So repeat the order, whose reply names the
         # old data.

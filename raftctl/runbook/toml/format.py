@@ -82,6 +82,13 @@ class StepEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fiel
     say: str | None = None
     time_limit: str | None = None
 
+    @property
+    def node_items(self) -> list[str | int]:
+        """The value of `nodes` as a list, which is empty without that key."""
+        if self.nodes is None:
+            return []
+        return self.nodes if isinstance(self.nodes, list) else [self.nodes]
+
 
 class RunbookFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A whole file."""
@@ -144,12 +151,21 @@ def _coerced(document: dict[str, Any]) -> dict[str, Any]:
     """Return the document, with numeric time limits and numeric defaults of parameters converted to strings."""
     steps = document.get("steps")
     parameters = document.get("parameters")
-    entries = [(entry, "time-limit") for entry in steps] if isinstance(steps, list) else []
-    entries += [(entry, "default") for entry in parameters.values()] if isinstance(parameters, dict) else []
-    for entry, key in entries:
-        if isinstance(entry, dict) and isinstance(value := entry.get(key), int | float) and not isinstance(value, bool):
-            entry[key] = str(value)
+    if isinstance(steps, list):
+        for step in steps:
+            _number_to_text(step, "time-limit")
+    if isinstance(parameters, dict):
+        for parameter in parameters.values():
+            _number_to_text(parameter, "default")
     return document
+
+
+def _number_to_text(table: object, key: str) -> None:
+    if not isinstance(table, dict):
+        return
+    value = table.get(key)
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        table[key] = str(value)
 
 
 def _lines(text: str) -> list[int]:
@@ -166,10 +182,10 @@ def place_of(text: str, where: str, number: int, key: str = "") -> str:
     first = lines[min(number, len(lines)) - 1]
     end = lines[number] - 1 if number < len(lines) else None
     of_step = text.split("\n")[first - 1 : end]
-    line = next(
-        (at for at, line in enumerate(of_step, start=first) if key and re.match(rf"\s*\"?{key}\"?\s*=", line)), first
-    )
-    return f"{where}, line {line}: step {number}"
+    for at, line in enumerate(of_step, start=first):
+        if key and re.match(rf"\s*\"?{key}\"?\s*=", line):
+            return f"{where}, line {at}: step {number}"
+    return f"{where}, line {first}: step {number}"
 
 
 def _line_of(text: str, message: str) -> str:
@@ -185,7 +201,9 @@ def _in_file_terms(message: str) -> str:
     what, _, path = message.partition(" - at `$")
     step = re.match(r"\.steps\[(\d+)\]\.?", path)
     word = (path[step.end() :] if step else path).strip(".`")
-    where = (f"step {int(step[1]) + 1}" if step else "the runbook") + (f", {word}" if word else "")
+    where = f"step {int(step[1]) + 1}" if step else "the runbook"
+    if word:
+        where += f", {word}"
     missing = _MISSING.search(what)
     unknown = re.search(r"unknown field `(.+)`", what)
     if missing is not None:
@@ -219,26 +237,29 @@ def _check(step: StepEntry, names: set[str], place: Callable[[str], str]) -> Non
         _check_template(getattr(step, word), known, f"{place(word)}: {word}", is_command=word in {"run", "undo"})
     if step.upto is not None and "{" not in str(step.upto):
         entry_of(step, {}, place("upto"))
-    for item in step.nodes if isinstance(step.nodes, list) else [step.nodes]:
-        # A plain word is more likely a misspelled group than a host.
-        if isinstance(item, str) and item not in GROUPS and not item.isdecimal() and not {*item} & {*"{.:"}:
+    for item in step.node_items:
+        if isinstance(item, str) and item not in GROUPS and _is_plain_word(item):
             hint = f"valid values: {', '.join(GROUPS)}, or a list of ids or addresses"
             raise _invalid(place("nodes"), f"nodes = {item!r} is not valid", hint)
 
 
+def _is_plain_word(text: str) -> bool:
+    """Return whether text is no id, placeholder or address. Such a word is more likely a misspelled group than a host."""
+    return not text.isdecimal() and not any(mark in text for mark in "{.:")
+
+
 def _check_keys(step: StepEntry, where: str) -> None:
-    words = ACTIONS.get(step.do)
-    if words is None:
+    if step.do not in ACTIONS:
         raise _invalid(where, f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
-    needs = words[0]
-    may = words[1] | {"time-limit"}
+    required, optional = ACTIONS[step.do]
+    accepted = required | optional | {"time-limit"}
     present = {name for name in _step_words() if getattr(step, name.replace("-", "_")) not in (None, "")} - {"do", "name"}
-    missing = sorted(needs - present)
-    surplus = sorted(present - needs - may)
+    missing = sorted(required - present)
+    surplus = sorted(present - accepted)
     if missing:
         raise _invalid(where, f"{step.do} needs {', '.join(missing)}")
     if surplus:
-        allowed = ", ".join(sorted(needs | may)) or "nothing"
+        allowed = ", ".join(sorted(accepted))
         raise _invalid(where, f"{step.do} does not accept {', '.join(surplus)}", f"it accepts: {allowed}")
 
 
@@ -316,14 +337,16 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
         "leader": {leader} if leader is not None else set(),
     }
     found: set[int] = set()
-    listed = step.nodes if isinstance(step.nodes, list) else [] if step.nodes is None else [step.nodes]
-    for item in listed:
+    for item in step.node_items:
         text = item.format_map(values) if isinstance(item, str) else str(item)
-        named = None
+        if text in groups:
+            found |= groups[text]
+            continue
+        node = None
         with suppress(CtlError):
-            named = groups[text] if text in groups else {parse_node(text, lambda: observed)} & members or None
-        if named is None:
+            node = parse_node(text, lambda: observed)
+        if node is None or node not in members:
             hint = f"{are('member', sorted(members))}; or use {', '.join(GROUPS)}"
             raise _invalid(where, f"{text!r} is not a member", hint)
-        found |= named
+        found.add(node)
     return sorted(found, key=lambda node: (node == leader, node))

@@ -97,8 +97,11 @@ class FileRunbook(Runbook):
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         """Return the rule `all-healthy` if only the node of the last started step is away."""
-        node = "".join(progress.begun[-1:]).rpartition("-")[2]
-        return {"all-healthy"} if node.isdecimal() and not not_healthy(observed, but=int(node)) else ()
+        if not progress.begun:
+            return ()
+        node = progress.begun[-1].rpartition("-")[2]
+        are_others_healthy = node.isdecimal() and not not_healthy(observed, but=int(node))
+        return {"all-healthy"} if are_others_healthy else ()
 
     # -- the plan ----------------------------------------------------------------------------------
 
@@ -108,9 +111,12 @@ class FileRunbook(Runbook):
             nodes_of(step, values, observed, place_of(self.params.text, self.params.where, number))
             for number, step in enumerate(self._file.steps, start=1)
         ]
-        for number, (step, on) in enumerate(zip(self._file.steps, nodes, strict=True), start=1):
+        steps = list(zip(self._file.steps, nodes, strict=True))
+        restarted = []
+        for number, (step, on) in enumerate(steps, start=1):
             self._check(session, observed, step, on, partial(place_of, self.params.text, self.params.where, number))
-        restarted = [node for step, on in zip(self._file.steps, nodes, strict=True) if step.do == "restart" for node in on]
+            if step.do == "restart":
+                restarted += on
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
@@ -119,7 +125,7 @@ class FileRunbook(Runbook):
                 all_healthy(observed, overridable=True),
                 no_lock(observed, NO_NODE, lock_holder),
             ],
-            steps=[self._sentence(step, on, values) for step, on in zip(self._file.steps, nodes, strict=True)],
+            steps=[self._sentence(step, on, values) for step, on in steps],
             notes=ended_drains(observed, restarted),
             tier=Tier.MILD if all(step.do in _MILD for step in self._file.steps) else Tier.MODERATE,
             state=FileState(
@@ -144,10 +150,12 @@ class FileRunbook(Runbook):
             entry_of(step, values, place("upto"))
         for key, template in (("run", step.run), ("undo", step.undo)):
             if template:
+                where = f"{place(key)}: {key}"
                 if "{cluster}" in template:
-                    check_harmless(observed.cluster, "the cluster's name", f"{place(key)}: {key}")
-                check_program(_words(template, values, f"{place(key)}: {key}")[0], f"{place(key)}: {key}")
-        if step.do in {"elect", "transfer-leader"} and (learners := sorted({*nodes} & {*observed.membership.learners})):
+                    check_harmless(observed.cluster, "the cluster's name", where)
+                check_program(_words(template, values, where)[0], where)
+        learners = sorted({*nodes} & {*observed.membership.learners})
+        if learners and step.do in {"elect", "transfer-leader"}:
             raise CtlError("config", f"{place('nodes')}: node {learners[0]} is a learner, and cannot lead")
         if step.do == "restart":
             for node in nodes:
@@ -166,7 +174,12 @@ class FileRunbook(Runbook):
 
     def _sentence(self, step: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
         label = f"{step.name}: " if step.name else ""
-        on = f" on {node_list(nodes)}" if nodes else "" if step.nodes is None else " on no node"
+        if nodes:
+            on = f" on {node_list(nodes)}"
+        elif step.nodes is not None:
+            on = " on no node"
+        else:
+            on = ""
         match step.do:
             case "command":
                 back = "" if step.undo else " (cannot be rolled back)"
@@ -186,18 +199,28 @@ class FileRunbook(Runbook):
         return found or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
 
     def _step(self, number: int, entry: StepEntry, node: int) -> Step:
+        name = f"{number}-{entry.do}"
         title = entry.name or entry.do
+        if node:
+            name += f"-{node}"
+            title += f" (node {node})"
+        restarts = entry.do == "restart"
+
+        def try_tools(run: Run) -> None:
+            if restarts:
+                self._restart_step(entry, node).try_tools(run)
+
         return Step(
-            name=f"{number}-{entry.do}" + (f"-{node}" if node else ""),
-            title=title + (f" (node {node})" if node else ""),
+            name=name,
+            title=title,
             do=partial(self._do, entry=entry, node=node, number=number),
             rules=self._rules_of(entry, node),
-            try_tools=lambda run: self._restart_step(entry, node).try_tools(run) if entry.do == "restart" else None,
+            try_tools=try_tools,
             undo=self._undo_of(entry, node),
             nodes=[node] if node else [],
             why_gone=partial(why_gone, node) if entry.do in {"drain", "restart"} else None,
-            driver=self._driver(entry, node) if entry.do == "restart" else "",
-            stops=entry.do == "restart",
+            driver=self._driver(entry, node) if restarts else "",
+            stops=restarts,
         )
 
     def _rules_of(self, entry: StepEntry, node: int) -> Rules | None:
@@ -207,7 +230,8 @@ class FileRunbook(Runbook):
         such a step is refused only if it is the first of a resumed run, when the cluster may
         differ from what the author of the file had in mind.
         """
-        if node == NO_NODE or not (entry.do in {"restart", "command"} or (entry.do, entry.until) == ("manual", "down")):
+        may_stop = entry.do in {"restart", "command"} or (entry.do == "manual" and entry.until == "down")
+        if node == NO_NODE or not may_stop:
             return None
 
         def rules(run: Run, observed: Observation) -> list[Finding]:
@@ -290,10 +314,16 @@ class FileRunbook(Runbook):
         limit_s = self._limit_s(entry)
 
         def is_seen() -> bool:
-            if entry.until in {"up", "down"}:
-                return is_up(run.client, node) == (entry.until == "up")
-            observed = run.client.observe()
-            return observed.leader is not None if entry.until == "leader" else not not_healthy(observed)
+            match entry.until:
+                case "up":
+                    return is_up(run.client, node)
+                case "down":
+                    return not is_up(run.client, node)
+                case "leader":
+                    return run.client.observe().leader is not None
+                case _:
+                    problems = not_healthy(run.client.observe())
+                    return not problems
 
         goal = _goal(entry)
         limit = human_seconds(limit_s)
