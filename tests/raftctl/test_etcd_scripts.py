@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import shutil
 import subprocess
 from types import SimpleNamespace
 
@@ -79,6 +80,16 @@ def test_a_check_that_names_no_member_shows_the_wrong_machine(manager, needs):
     member().judge(MachineReport(output, 1), needs)
     with pytest.raises(CtlError, match="machine of cp1"):
         member("cp2", OTHER_URL).judge(MachineReport(output, 1), needs)
+
+
+@pytest.mark.parametrize("manager", ["systemd", "kubeadm"], indirect=True)
+def test_a_script_that_is_installed_alone_can_wipe(manager, tmp_path):
+    script = shutil.copy(DATA_SCRIPT.with_name(f"{manager}.sh"), tmp_path / "etcd-member")
+    report = MachineReport(subprocess.check_output(["sh", script, "check"], text=True), 1)
+    member().judge(report, Needs(wipes=True))
+    for verb in ("stop", "wipe"):
+        subprocess.run(["sh", script, verb], check=True)
+    assert [path.name[:8] for path in (tmp_path / "etcd").iterdir()] == ["retired-"]
 
 
 def test_a_rebuild_needs_room_beside_the_old_data(manager):

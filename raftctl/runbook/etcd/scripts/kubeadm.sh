@@ -91,6 +91,7 @@ report() {
 }
 
 # Renames what is there: retire FROM TO
+# It is not shared through etcd-data.sh, because a wipe must work where that file is missing or older.
 retire() {
   if [ -e "$1" ]; then
     mv "$1" "$2"

@@ -569,6 +569,7 @@ set_option() {
 }
 
 # Moves a directory away, if it is there: retire FROM TO
+# It is not shared through etcd-data.sh, because a wipe must work where that file is missing or older.
 retire() {
   if [ -e "$1" ]; then
     mv "$1" "$2"
