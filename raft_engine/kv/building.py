@@ -112,8 +112,15 @@ class Builder:
         self._remembered_count += len(rows)
 
     def finish(self, applied: LogId) -> None:
-        window = self.window_from, self.window_from + self._remembered_count
-        write_meta(self._connection, Meta(applied, self.key_count, self.data_bytes, *window, new_format()))
+        meta = Meta(
+            applied=applied,
+            key_count=self.key_count,
+            data_bytes=self.data_bytes,
+            window_from=self.window_from,
+            window_to=self.window_from + self._remembered_count,
+            format=new_format(),
+        )
+        write_meta(self._connection, meta)
         self._connection.execute("COMMIT")
         self._connection.close()
 

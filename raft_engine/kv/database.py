@@ -241,12 +241,23 @@ class Database:
             # Beside held frames the file cannot shrink, and SQLite would move pages after their check.
             writer.autovacuum_pages(lambda *_: 0 if self.wal.held.size else vacuum_pages)
             writer.execute("BEGIN IMMEDIATE")
-            keys, size = write_items(writer, changes)
-            if window[0] != old.window_from:
-                writer.execute("DELETE FROM remembered WHERE number < ?", (window[0],))
-            write_remembered(writer, [numbered for numbered in remembered if numbered.number >= window[0]])
-            cluster_id = "" if old.format == UNCHECKED_FORMAT else old.cluster_id or self._cluster_id()
-            meta = Meta(applied, old.key_count + keys, old.data_bytes + size, *window, old.format, cluster_id)
+            added_keys, added_bytes = write_items(writer, changes)
+            window_from, window_to = window
+            if window_from != old.window_from:
+                writer.execute("DELETE FROM remembered WHERE number < ?", (window_from,))
+            write_remembered(writer, [numbered for numbered in remembered if numbered.number >= window_from])
+            cluster_id = ""
+            if old.format != UNCHECKED_FORMAT:
+                cluster_id = old.cluster_id or self._cluster_id()
+            meta = Meta(
+                applied=applied,
+                key_count=old.key_count + added_keys,
+                data_bytes=old.data_bytes + added_bytes,
+                window_from=window_from,
+                window_to=window_to,
+                format=old.format,
+                cluster_id=cluster_id,
+            )
             write_meta(writer, meta)
             write_tags(writer, self._tag, self._files, self._descriptor)
             self.wal.verify(self.wal.held)  # the statements have read held frames without a check

@@ -238,23 +238,40 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
     if row is None:
         raise damaged_database("the applied log id is missing", path)
     fields = row[1:9]
-    rest = row[9:]
-    if not all(isinstance(field, int) for field in fields) or rest[:1] != (_fields_crc(fields),):
+    crc = row[9] if len(row) > 9 else None
+    cluster_id = str(row[10]) if len(row) > 10 else ""  # format 1 lacks this column
+    if not all(isinstance(field, int) for field in fields) or crc != _fields_crc(fields):
         raise damaged_database("the row with the applied log id is altered", path)
     version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields
     if version > FORMAT:
         raise NewerFormat(f"the database has format {version}; this program reads up to {FORMAT}", path=str(path))
     if version != UNCHECKED_FORMAT and verify:
         require_checksums(connection, path)
-    applied = LogId(Term(term), NodeId(node_id), LogIndex(index))
-    return Meta(applied, key_count, data_bytes, window_from, window_to, version, str(rest[1]) if rest[1:] else "")
+    return Meta(
+        applied=LogId(Term(term), NodeId(node_id), LogIndex(index)),
+        key_count=key_count,
+        data_bytes=data_bytes,
+        window_from=window_from,
+        window_to=window_to,
+        format=version,
+        cluster_id=cluster_id,
+    )
 
 
 def write_meta(connection: apsw.Connection, meta: Meta) -> None:
-    applied = meta.applied
-    log_id = (applied.term, applied.node_id, applied.index)
-    fields = [meta.format, *log_id, meta.key_count, meta.data_bytes, meta.window_from, meta.window_to]
-    row = (1, *fields, _fields_crc(fields), *(() if meta.format == UNCHECKED_FORMAT else (meta.cluster_id,)))
+    covered = [
+        meta.format,
+        meta.applied.term,
+        meta.applied.node_id,
+        meta.applied.index,
+        meta.key_count,
+        meta.data_bytes,
+        meta.window_from,
+        meta.window_to,
+    ]
+    row: list[int | str] = [1, *covered, _fields_crc(covered)]  # 1 is the key of the only row
+    if meta.format != UNCHECKED_FORMAT:
+        row.append(meta.cluster_id)
     connection.execute(f"REPLACE INTO meta VALUES ({', '.join('?' * len(row))})", row)  # noqa: S608 (placeholders only)
 
 

@@ -128,8 +128,14 @@ class BootstrapResponder:
     def _reply(self, error: str = "") -> BootstrapReply:
         identity = self.identity()
         first = identity.membership if identity.bootstrap_state is not BootstrapState.BLANK else None
-        state = bootstrap_state(identity)
-        return BootstrapReply(identity.node_id, identity.incarnation, state, identity.cluster_id, first, error)
+        return BootstrapReply(
+            node_id=identity.node_id,
+            incarnation=identity.incarnation,
+            state=bootstrap_state(identity),
+            cluster_id=identity.cluster_id,
+            membership=first,
+            error=error,
+        )
 
 
 def waits_to_join(identity: Identity) -> bool:

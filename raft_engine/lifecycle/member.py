@@ -701,7 +701,14 @@ class Member:
             OlderMemberError: The member runs an earlier version.
         """
         raft_address = self._moved.get(node_id, address.raft)
-        hello = StatusHello(WIRE_VERSION, self.identity.cluster, self.identity.cluster_id, *self.me, digest_at)
+        hello = StatusHello(
+            version=WIRE_VERSION,
+            cluster=self.identity.cluster,
+            cluster_id=self.identity.cluster_id,
+            node_id=self.me.node_id,
+            incarnation=self.me.incarnation,
+            digest_at=digest_at,
+        )
         try:
             return await member_status(raft_address, hello, ASK_TIMEOUT_S, self.tls, node_id)
         except ClosedError:

@@ -241,14 +241,33 @@ class Identity:
         pack_peer(self.me)
 
     def hello(self, wanted: PeerId) -> PeerHello:
-        own = msgspec.structs.asdict(self.welcome())
-        return PeerHello(**own, wanted_node_id=wanted.node_id, wanted_incarnation=wanted.incarnation)
+        own = self.welcome()
+        return PeerHello(
+            version=own.version,
+            cluster=own.cluster,
+            cluster_id=own.cluster_id,
+            node_id=own.node_id,
+            incarnation=own.incarnation,
+            wanted_node_id=wanted.node_id,
+            wanted_incarnation=wanted.incarnation,
+            boots=own.boots,
+            replaces=own.replaces,
+            is_unconfirmed=own.is_unconfirmed,
+            machine_kind=own.machine_kind,
+        )
 
     def welcome(self) -> Welcome:
-        boots = self.boots
-        kind = self.kind.announced if self.kind else ""
-        names = (self.cluster, self.cluster_id())
-        return Welcome(WIRE_VERSION, *names, *self.me, boots.mine, self.replaces(), boots.is_unconfirmed(), kind)
+        return Welcome(
+            version=WIRE_VERSION,
+            cluster=self.cluster,
+            cluster_id=self.cluster_id(),
+            node_id=self.me.node_id,
+            incarnation=self.me.incarnation,
+            boots=self.boots.mine,
+            replaces=self.replaces(),
+            is_unconfirmed=self.boots.is_unconfirmed(),
+            machine_kind=self.kind.announced if self.kind else "",
+        )
 
     def why_foreign(self, other: PeerHello | Welcome) -> str:
         """Return why `other` does not belong to this cluster, or an empty string if it does.

@@ -213,9 +213,18 @@ class DataDir:
         Args:
             took_part: see `KnownBoot`.
         """
-        where = addresses or {}
-        last = took_part or {}
-        kept = tuple(KnownBoot(*peer, boot, where.get(peer, ""), last.get(peer)) for peer, boot in sorted(known.items()))
+        addresses = addresses or {}
+        took_part = took_part or {}
+        kept = tuple(
+            KnownBoot(
+                node_id=peer.node_id,
+                incarnation=peer.incarnation,
+                boot=boot,
+                address=addresses.get(peer, ""),
+                took_part=took_part.get(peer),
+            )
+            for peer, boot in sorted(known.items())
+        )
         with self._identity_lock:
             if kept != self._identity.known:
                 self._save_identity(self._identity, known=kept)

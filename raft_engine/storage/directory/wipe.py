@@ -123,7 +123,14 @@ def restore(path: Path, name: str, files: Files) -> str:
         _check_holds_a_log(path, name, files)
         note = _check_may_be_undone(path, name, files)
         parts = tuple(part for part in PARTS if files.exists(path / name / part))
-        plan = Restore(name, new_name(path, files), parts, note.before, new_generation(files), note.retired_before)
+        plan = Restore(
+            retired=name,
+            aside=new_name(path, files),
+            parts=parts,
+            recovery=note.before,
+            generation=new_generation(files),
+            retired_before=note.retired_before,
+        )
         files.replace(path / RESTORE_NAME, msgspec.json.encode(plan))
         _finish_restore(path, plan, files)
     return plan.aside
@@ -162,8 +169,14 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
         retires = (found or new_generation(files)) if belongs(found, stored) else ""
         if stored.retired and found == stored.retired:  # the log was moved back by hand
             retired_before = stored.generation
-    recovery = hard_state.recovery or Recovery(BEFORE_LOG, "")
-    return Wipe(new_name(path, files), recovery, hard_state.recovery, new_generation(files), retires, retired_before)
+    return Wipe(
+        retired=new_name(path, files),
+        recovery=hard_state.recovery or Recovery(BEFORE_LOG, ""),
+        before=hard_state.recovery,
+        generation=new_generation(files),
+        retires=retires,
+        retired_before=retired_before,
+    )
 
 
 def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:

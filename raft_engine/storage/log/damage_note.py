@@ -85,7 +85,13 @@ def note_damage(directory: Path, error: Damaged, files: Files) -> None:
     segment = Path(error.path)
     if segment.suffix != SEGMENT_SUFFIX or files.exists(directory / NOTE_NAME):
         return
-    note = DamageNote(segment.name, error.message, error.offset, error.record, f"{files.utc_now():%Y-%m-%dT%H:%M:%SZ}")
+    note = DamageNote(
+        segment=segment.name,
+        message=error.message,
+        offset=error.offset,
+        record=error.record,
+        found_at=f"{files.utc_now():%Y-%m-%dT%H:%M:%SZ}",
+    )
     try:
         files.replace(directory / NOTE_NAME, encode_note(note))
     except OSError as failure:

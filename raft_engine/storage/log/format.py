@@ -103,11 +103,20 @@ class Scan(msgspec.Struct):
 
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
-    previous = header.previous
     version = 2 if header.is_reused else 1
-    previous_id = (previous.term, previous.node_id, previous.index)
-    packed = _SEGMENT_HEADER.pack(_MAGIC, version, 0, 0, header.first_index, *previous_id, header.salt, 0)
-    return packed[:-4] + zlib.crc32(packed[:-4]).to_bytes(4, "little")
+    covered = _SEGMENT_HEADER.pack(
+        _MAGIC,
+        version,
+        0,  # reserved
+        0,  # reserved
+        header.first_index,
+        header.previous.term,
+        header.previous.node_id,
+        header.previous.index,
+        header.salt,
+        0,  # the place of the CRC
+    )[:-4]
+    return covered + zlib.crc32(covered).to_bytes(4, "little")
 
 
 def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
@@ -125,7 +134,10 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     if magic != _MAGIC or version < 1 or zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or index + 1 != first_index:
         raise Damaged("the log segment's header is damaged", path=path, offset=0, hint=REBUILD_NODE_HINT)
     return SegmentHeader(
-        LogIndex(first_index), LogId(Term(term), NodeId(node_id), LogIndex(index)), salt, version == VERSION
+        first_index=LogIndex(first_index),
+        previous=LogId(Term(term), NodeId(node_id), LogIndex(index)),
+        salt=salt,
+        is_reused=version == VERSION,
     )
 
 

@@ -96,10 +96,16 @@ def make_index(header: SegmentHeader, found: Scan, next_salt: int, content_crc: 
     """Return the index of a segment with the records `found`. `next_salt` is the salt of the next
     segment.
     """
-    offsets_crc = zlib.crc32(_to_bytes(found.offsets))
-    runs = tuple(found.runs)
-    memberships = tuple(found.memberships)
-    return SegmentIndex(header, found.last, found.end, next_salt, offsets_crc, content_crc, runs, memberships)
+    return SegmentIndex(
+        header=header,
+        last=found.last,
+        end=found.end,
+        next_salt=next_salt,
+        table_crc=zlib.crc32(_to_bytes(found.offsets)),
+        content_crc=content_crc,
+        runs=tuple(found.runs),
+        memberships=tuple(found.memberships),
+    )
 
 
 def encode_index(index: SegmentIndex, offsets: array[int]) -> bytes:

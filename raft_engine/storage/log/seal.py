@@ -88,11 +88,16 @@ class Seals:
         """Return the seal at `offset`, or None if there is no valid seal."""
         if offset + self.size > len(data):
             return None
-        mark, crc, *said = (_BATCH if self.covers_batches else _PLAIN).unpack_from(data, offset)
-        covered = (_BATCH_COVERED if self.covers_batches else _PLAIN_COVERED).pack(offset, *said)
+        if self.covers_batches:
+            mark, crc, durable, batch_bytes, batch_crc = _BATCH.unpack_from(data, offset)
+            covered = _BATCH_COVERED.pack(offset, durable, batch_bytes, batch_crc)
+        else:
+            mark, crc, durable = _PLAIN.unpack_from(data, offset)
+            covered = _PLAIN_COVERED.pack(offset, durable)
+            batch_bytes = batch_crc = 0
         if mark != self.mark or crc != crc32(covered, self._salt):
             return None
-        return Seal(*said) if self.covers_batches else Seal(said[0], 0, 0)
+        return Seal(durable, batch_bytes, batch_crc)
 
     def is_whole(self, data: bytes, since: int, seal: Seal) -> bool:
         """Return whether the records at `since` are the records that the seal covers. Each record's

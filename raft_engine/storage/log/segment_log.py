@@ -439,7 +439,12 @@ class SegmentLog:
         # an earlier release drops the owner from the marks, but not from the segments
         owner = self._marks.owner or max((each.header.owner for each in self._segments), default=0) or salt
         with self._spare.lock:
-            header = SegmentHeader(LogIndex(self._last.index + 1), self._last, owner << 32 | salt, self._spare.is_reused)
+            header = SegmentHeader(
+                first_index=LogIndex(self._last.index + 1),
+                previous=self._last,
+                salt=owner << 32 | salt,
+                is_reused=self._spare.is_reused,
+            )
             path = self._segment_path(header.first_index)
             descriptor = self._spare.take(path, encode_segment_header(header))
         segment = Segment(path, header, self._files.size(descriptor))
