@@ -21,7 +21,7 @@ from raftctl.actions.etcd.backups import SnapshotSaver, SnapshotTarget, verify_s
 from raftctl.actions.etcd.snapshot import is_snapshot
 from raftctl.actions.last_backup import now, read_record
 from raftctl.actions.perform import approve
-from raftctl.advice import DIR, Advice, Command, N, see
+from raftctl.advice import DIR, FILE, Advice, Command, N, see
 from raftctl.checks.backup_rules import age_check, age_s, dated_ahead
 from raftctl.checks.health import EXIT_OF
 from raftctl.commands.options import BackupArgument, argument, node_option, option
@@ -45,6 +45,7 @@ class _Kind(NamedTuple):
         document: The kind of the JSON document.
         position: The word for the position of the backup's last write, such as `revision`.
         needs_record: Whether the exit code is 10 if a backup to a single file could not be recorded.
+        after_pipe: What to say of the record, after a backup was written to a pipe.
     """
 
     target: type[Target]
@@ -52,12 +53,34 @@ class _Kind(NamedTuple):
     document: str
     position: str
     needs_record: bool
+    after_pipe: Advice
 
 
 _KINDS: Final = {
-    Engine.RAFT: _Kind(Target, Saver, "backup", "entry", needs_record=True),
-    # a single etcd snapshot is often saved without a quorum, just before a restore
-    Engine.ETCD: _Kind(SnapshotTarget, SnapshotSaver, "snapshot", "revision", needs_record=False),
+    Engine.RAFT: _Kind(
+        target=Target,
+        saver=Saver,
+        document="backup",
+        position="entry",
+        needs_record=True,
+        after_pipe=Advice(
+            "this backup is not recorded in the cluster yet",
+            "to record it after the upload",
+            Command("backup verify", "-", record=True),
+        ),
+    ),
+    Engine.ETCD: _Kind(
+        target=SnapshotTarget,
+        saver=SnapshotSaver,
+        document="snapshot",
+        position="revision",
+        needs_record=False,  # a single snapshot is often saved without a quorum, just before a restore
+        after_pipe=Advice(
+            "this backup is not recorded in the cluster",
+            "to save one that is recorded",
+            Command("backup save", FILE),
+        ),
+    ),
 }
 
 
@@ -159,13 +182,7 @@ def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
     session.output.note(
         f"node {node}: {kind.position} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}"
     )
-    session.output.note(
-        Advice(
-            "this backup is not recorded in the cluster",
-            "to record it after the upload",
-            Command("backup verify", "-", record=True),
-        )
-    )
+    session.output.note(kind.after_pipe)
     backup_save.name_left_out(session, about)
 
 
@@ -220,6 +237,8 @@ def verify(
     backup_save.name_left_out(session, summary.about)
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
+    if recording.is_recorded:
+        session.output.note("recorded in the cluster as its last backup")
     changed = record if session.flags.dry_run else recording.is_recorded
     session.output.show(
         "backup", {**summary.data, "recorded": recording.is_recorded, "changed": changed}, view, names=[summary.sha256]

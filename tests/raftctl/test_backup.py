@@ -406,6 +406,13 @@ def test_the_age_of_a_backup_is_judged():
 
 
 @pytest.mark.slow
+def test_verify_says_whether_it_has_recorded_the_backup(raftctl, cluster, tmp_path):
+    (file,) = saved_in(tmp_path, 2020)
+    for options, is_recorded in (("", False), ("--record --dry-run", False), ("--record", True)):
+        assert ("recorded in the cluster" in raftctl(f"backup verify {file} {options}").err) == is_recorded
+
+
+@pytest.mark.slow
 def test_a_record_from_the_future_is_reported_and_replaced(raftctl, cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(doctor, "_POLL_AGAIN_S", 0.0)
     ahead, later = saved_in(tmp_path, 2999, 2020)
