@@ -23,6 +23,8 @@ _TYPES: Final = {bool: "boolean", int: "integer", float: "number", str: "string"
 
 Schema = dict[str, object]
 _FLAG: Final[Schema] = {"type": "boolean"}
+_AMOUNT: Final[Schema] = {"type": ["string", "number"]}
+"""templates/checks.yaml checks the units, because a schema could show only a pattern."""
 _LABELS: Final[Schema] = {"type": "object", "additionalProperties": {"type": "string"}}
 _NAME: Final = r"[a-z0-9]([-a-z0-9.]*[a-z0-9])?"
 
@@ -40,13 +42,9 @@ def pages() -> dict[Path, str]:
 
 def _values() -> Schema:
     optional_name = _text(f"({_NAME})?")
-    storage = _object(size=_text(r"[1-9][0-9]*(\.[0-9]+)?[MGT]i?"), className=optional_name)
+    storage = _object(size=_AMOUNT, className=optional_name)
     schedule = _text(r"@[a-z]+|\S+( \S+){4}")
-    amounts = {"type": "object", "additionalProperties": {"type": ["string", "number"]}}
-    secrets = _object(nodes=optional_name, raftctl=optional_name)
-    both_or_neither = [
-        {"properties": dict.fromkeys(("nodes", "raftctl"), rule)} for rule in ({"minLength": 1}, {"const": ""})
-    ]
+    amounts: Schema = {"type": "object", "additionalProperties": _AMOUNT}
     return _object(
         image=_text("([A-Za-z0-9][-A-Za-z0-9._/:@]*)?"),
         imagePullPolicy={"enum": ["Always", "IfNotPresent", "Never"]},
@@ -62,7 +60,7 @@ def _values() -> Schema:
         topologyKey=_text("[-A-Za-z0-9._/]+"),
         nodeSelector=_LABELS,
         tolerations=_list({"type": "object"}),
-        existingSecrets={**secrets, "anyOf": both_or_neither},
+        existingSecrets=_object(nodes=optional_name, raftctl=optional_name),
         clusterDomain=_text(_NAME),
         extraNames=_list(_text("[-A-Za-z0-9.:]+")),
         backup=_object(

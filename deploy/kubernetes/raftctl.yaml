@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (c9ee0fbb4afb). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (73b280f4fae6). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -144,6 +144,14 @@ data:
         return subprocess.run(command, check=False).returncode == 0
   
   
+    def error_of(*arguments: str) -> str:
+        """Run raftctl quietly, and return its error, or "" if it has succeeded."""
+        done = subprocess.run(["raftctl", "--quiet", *arguments], capture_output=True, text=True, check=False)
+        if done.returncode == 0:
+            return ""
+        return done.stderr.strip().removeprefix("error: ") or f"raftctl exited with {done.returncode}"
+  
+  
     def nodes() -> list[dict[str, Any]]:
         """Return the nodes as `raftctl nodes` reports them. The list is empty if raftctl reaches none."""
         done = subprocess.run(["raftctl", "nodes", "-o", "json"], capture_output=True, check=False)
@@ -165,7 +173,7 @@ data:
     from pathlib import Path
     from typing import Final
   
-    from release import Kubernetes, Release, log_in, nodes, succeeds, this_release
+    from release import Kubernetes, Release, error_of, log_in, nodes, this_release
   
     NODES_MAX: Final = 9
     """The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
@@ -222,16 +230,29 @@ data:
   
     def form(release: Release, kubernetes: Kubernetes) -> None:
         """Run `raftctl init` until a cluster exists. It forms one only if every node answers and is empty."""
-        members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
+        print("Waiting for the nodes. The name of a new pod can take a minute to resolve.")
+        reported = ""
         while kubernetes.get("configmaps", release.marker) is None:
-            if secret := kubernetes.get("secrets", release.admin_secret):
-                log_in(secret)
-                exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
-                if succeeds("raftctl", "init", "--yes", *members) or exists:  # init also completes an interrupted init
-                    return
-            else:
-                print(f"waiting for the secret {release.admin_secret}")
+            obstacle = try_to_form(release, kubernetes)
+            if not obstacle:
+                print(f"The cluster {release.cluster} is formed.")
+                return
+            if obstacle != reported:
+                print(f"not yet: {obstacle}")
+                reported = obstacle
             time.sleep(RETRY_S)
+  
+  
+    def try_to_form(release: Release, kubernetes: Kubernetes) -> str:
+        """Return why there is no cluster yet, or "" if there is one."""
+        secret = kubernetes.get("secrets", release.admin_secret)
+        if secret is None:
+            return f"the secret {release.admin_secret} does not exist"
+        log_in(secret)
+        exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
+        members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
+        error = error_of("init", "--yes", *members)  # init also completes an interrupted init
+        return "" if exists else error
   
   
     if __name__ == "__main__":

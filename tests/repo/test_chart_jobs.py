@@ -47,18 +47,22 @@ class Cluster:
         self.roles: dict[int, str] = {}
         self.is_healthy = True
         self.formations = 0
+        self.errors: list[str] = []
 
     def nodes(self):
         return [{"node_id": node, "role": role, "status": {"birth": "started"}} for node, role in self.roles.items()]
 
-    def succeeds(self, _program, command, *options):
-        if command == "health":
-            return self.is_healthy
+    def succeeds(self, *_health):
+        return self.is_healthy
+
+    def error_of(self, _init, *options):
         if self.roles:
-            return False
+            return "a cluster exists"
+        if self.errors:
+            return self.errors.pop(0)
         self.formations += 1
         self.roles = dict.fromkeys(range(1, sum("--member" in option for option in options) + 1), "voter")
-        return True
+        return ""
 
 
 def load(name: str, monkeypatch) -> ModuleType:
@@ -96,7 +100,6 @@ def cluster():
 def job(name: str, cluster: Cluster, monkeypatch) -> ModuleType:
     module = load(name, monkeypatch)
     monkeypatch.setattr(module, "nodes", cluster.nodes)
-    monkeypatch.setattr(module, "succeeds", cluster.succeeds)
     monkeypatch.setattr(module, "log_in", lambda _secret: None)
     return module
 
@@ -104,6 +107,8 @@ def job(name: str, cluster: Cluster, monkeypatch) -> ModuleType:
 @pytest.fixture
 def setup(release, cluster, monkeypatch):
     module = job("setup", cluster, monkeypatch)
+    monkeypatch.setattr(module, "error_of", cluster.error_of)
+    monkeypatch.setattr(module, "RETRY_S", 0)
     names = ("ca.crt", "ca.key", "tokens", "node-1.key", "raftctl.token", "app.token", "prometheus.token")
     monkeypatch.setattr(module, "new_credentials", lambda *_: {name: uuid.uuid4().hex for name in names})
     return module
@@ -119,6 +124,16 @@ def test_a_killed_setup_ends_with_one_ca_and_one_cluster(setup, release, cluster
     setup.set_up(release, objects)
     authorities = [one["data"]["ca.crt"] for (kind, _), one in objects.items() if kind == "secrets"]
     assert (len(authorities), len(set(authorities)), cluster.formations, MARKER in objects) == (5, 1, 1, True)
+
+
+def test_the_log_says_once_what_the_setup_waits_for(setup, release, cluster, capsys):
+    cluster.errors = ["no node answers"] * 3 + ["node 3 does not answer"]
+    setup.set_up(release, Objects())
+    assert capsys.readouterr().out.splitlines()[1:] == [
+        "not yet: no node answers",
+        "not yet: node 3 does not answer",
+        "The cluster orders is formed.",
+    ]
 
 
 def test_only_its_own_secret_has_the_key_of_the_ca(setup, release):
@@ -190,7 +205,7 @@ THREE = {1: "voter", 2: "voter", 3: "voter"}
         (running(4), {1: "voter", 2: "voter", 4: "voter"}, True, {}, "member remove 4"),
         (running(3), THREE | {3: "learner"}, True, {}, "fewer than 3 voters"),
         (running(3), {}, True, {}, "fewer than 3 voters"),
-        (running(3), THREE, True, {"cluster": "raft", "paused": True}, "cluster=orders"),
+        (running(3), THREE, True, {"cluster": "raft", "paused": True}, "--reset-then-reuse-values --set cluster=orders"),
         (running(3), THREE, True, {"admin_secret": "other"}, "other does not exist"),
     ],
 )
@@ -198,6 +213,7 @@ def test_the_guard_refuses_what_could_cost_the_quorum(
     release, cluster, monkeypatch, objects, roles, is_healthy, values, refusal
 ):
     guard = job("guard", cluster, monkeypatch)
+    monkeypatch.setattr(guard, "succeeds", cluster.succeeds)
     monkeypatch.setattr(guard, "accepts_settings", lambda _release: True)
     monkeypatch.setattr(guard, "POLL_S", 0)
     cluster.roles = roles

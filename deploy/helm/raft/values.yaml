@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains how to install and operate the chart. values.schema.json refuses wrong values.
+# docs/kubernetes.md explains how to install and operate the chart. Helm refuses unknown and wrong values.
 
 # The image that you built from deploy/container/Dockerfile, with a tag for each version. It is required.
 image: ""

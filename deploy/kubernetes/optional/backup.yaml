@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (f53bf66eb57f). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (bcc72dce926b). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -30,7 +30,7 @@ def why_refused(release: Release, kubernetes: Kubernetes) -> str:
     marker = kubernetes.get("configmaps", release.marker)
     pods = kubernetes.get("statefulsets", release.name)
     if marker and marker["data"]["cluster"] != release.cluster:
-        return f"A cluster cannot be renamed. Add --set cluster={marker['data']['cluster']}."
+        return why_name_must_stay(release, marker["data"]["cluster"])
     if marker is None or pods is None:
         return ""  # there is no quorum to lose
     if release.paused and release.replicas >= pods["spec"]["replicas"]:
@@ -40,6 +40,14 @@ def why_refused(release: Release, kubernetes: Kubernetes) -> str:
         return f"The secret {release.admin_secret} does not exist, so the cluster cannot be checked."
     log_in(secret)
     return why_pods_must_stay(release, kubernetes)
+
+
+def why_name_must_stay(release: Release, name: str) -> str:
+    """The usual cause is that Helm has dropped all earlier values. A hint to set only the name would lose the others."""
+    return (
+        f"The cluster {name} cannot be renamed to {release.cluster}. "
+        f"To keep its name and your other values, add --reset-then-reuse-values --set cluster={name}."
+    )
 
 
 def why_pods_must_stay(release: Release, kubernetes: Kubernetes) -> str:

@@ -88,6 +88,14 @@ def succeeds(*command: str) -> bool:
     return subprocess.run(command, check=False).returncode == 0
 
 
+def error_of(*arguments: str) -> str:
+    """Run raftctl quietly, and return its error, or "" if it has succeeded."""
+    done = subprocess.run(["raftctl", "--quiet", *arguments], capture_output=True, text=True, check=False)
+    if done.returncode == 0:
+        return ""
+    return done.stderr.strip().removeprefix("error: ") or f"raftctl exited with {done.returncode}"
+
+
 def nodes() -> list[dict[str, Any]]:
     """Return the nodes as `raftctl nodes` reports them. The list is empty if raftctl reaches none."""
     done = subprocess.run(["raftctl", "nodes", "-o", "json"], capture_output=True, check=False)

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from release import Kubernetes, Release, log_in, nodes, succeeds, this_release
+from release import Kubernetes, Release, error_of, log_in, nodes, this_release
 
 NODES_MAX: Final = 9
 """The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
@@ -71,16 +71,29 @@ def new_credentials(release: Release, namespace: str) -> dict[str, str]:
 
 def form(release: Release, kubernetes: Kubernetes) -> None:
     """Run `raftctl init` until a cluster exists. It forms one only if every node answers and is empty."""
-    members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
+    print("Waiting for the nodes. The name of a new pod can take a minute to resolve.")
+    reported = ""
     while kubernetes.get("configmaps", release.marker) is None:
-        if secret := kubernetes.get("secrets", release.admin_secret):
-            log_in(secret)
-            exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
-            if succeeds("raftctl", "init", "--yes", *members) or exists:  # init also completes an interrupted init
-                return
-        else:
-            print(f"waiting for the secret {release.admin_secret}")
+        obstacle = try_to_form(release, kubernetes)
+        if not obstacle:
+            print(f"The cluster {release.cluster} is formed.")
+            return
+        if obstacle != reported:
+            print(f"not yet: {obstacle}")
+            reported = obstacle
         time.sleep(RETRY_S)
+
+
+def try_to_form(release: Release, kubernetes: Kubernetes) -> str:
+    """Return why there is no cluster yet, or "" if there is one."""
+    secret = kubernetes.get("secrets", release.admin_secret)
+    if secret is None:
+        return f"the secret {release.admin_secret} does not exist"
+    log_in(secret)
+    exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
+    members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
+    error = error_of("init", "--yes", *members)  # init also completes an interrupted init
+    return "" if exists else error
 
 
 if __name__ == "__main__":

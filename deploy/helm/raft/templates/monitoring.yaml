@@ -1,8 +1,5 @@
 {{- $name := .Release.Name }}
 {{- if .Values.monitoring.serviceMonitor }}
-{{- if and .Values.existingSecrets.nodes (not .Values.monitoring.secret) }}
-{{- fail "with existingSecrets, name the secret of Prometheus in monitoring.secret" }}
-{{- end }}
 {{- $secret := .Values.monitoring.secret | default (print $name "-monitor") }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

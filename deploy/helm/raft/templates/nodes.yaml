@@ -1,7 +1,4 @@
 {{- $name := .Release.Name -}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,39}$" $name) }}
-{{- fail "the name of the release must begin with a letter, and have at most 40 letters, digits and hyphens" }}
-{{- end -}}
 # Pods of an earlier version read this file when they restart. So other settings belong in SETTINGS below.
 apiVersion: v1
 kind: ConfigMap

@@ -25,6 +25,7 @@ EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
     "reinstall": values.reinstall,
     "restore": disasters.restore,
     "lost-majority": disasters.lost_majority,
+    "own-secrets": values.own_secrets,
     "helm-template": manifests.helm_template,
     "manifests": manifests.set_up,
     "released-set-up": manifests.released_set_up,

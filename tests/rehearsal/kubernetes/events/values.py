@@ -29,6 +29,9 @@ def upgrade(lab: Lab) -> str:
     before = steps.identity(lab)
     steps.require_refusal(lab, f"{steps.UPGRADE} --set settings.raft.heartbeat_interval_ms=9000", "heartbeat_interval_ms")
     steps.require_refusal(lab, f"{steps.UPGRADE} --set cluster=other", "cannot be renamed")
+    steps.require_refusal(lab, f"helm upgrade raft deploy/helm/raft --set image={images.NEW}", "--reset-then-reuse-values")
+    steps.require_refusal(lab, f"{steps.UPGRADE} --set image=raft-engine:mistyped", "raft-image-must-start")
+    require("raft-engine:mistyped" in lab.operator.type("kubectl events --types=Warning"), "no event names the image")
     revision = lab.operator.type("helm history raft -o json | jq '.[] | select(.status == \"deployed\").revision'").strip()
     lab.follow("Change settings, or upgrade", steps.NEXT_IMAGE)
     require(_images(lab) == {"raft-engine:next"}, "a pod has the old image")
@@ -53,6 +56,19 @@ def halted_rollout(lab: Lab) -> str:
     requests = [pod["spec"]["containers"][0]["resources"]["requests"] for pod in lab.get("pods -l app=raft")["items"]]
     require({one["memory"] for one in requests} == {"512Mi"}, "the rollout has not ended")
     return "a pod that cannot start halted it, and paused=true repaired it"
+
+
+def own_secrets(lab: Lab) -> str:
+    lab.reset()
+    for line in shown("Set up without Helm"):
+        if line.startswith(("raftctl", "kubectl create secret")):
+            lab.operator.type(line)
+    secrets = "--set existingSecrets.nodes=raft,existingSecrets.raftctl=raftctl"
+    lab.follow("Set up", steps.FIRST_IMAGE | {"--wait": f"--wait {secrets} {steps.SET_TIMERS}"})
+    lab.writer.start("raft-client.data.svc", ca="certs/ca.crt", token="ann.token")
+    lab.operator.type(f"{steps.UPGRADE} --set repair.enabled=true")
+    lab.operator.type("kubectl get secret raft-ca", code=1)
+    return "formed a cluster, and made no CA"
 
 
 def reinstall(lab: Lab) -> str:
