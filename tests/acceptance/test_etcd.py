@@ -159,6 +159,13 @@ def test_a_snapshot_is_saved_with_its_hash(cluster: EtcdCluster, tmp_path: Path)
     assert cluster.raftctl("backup", "verify", str(tmp_path / "cp.db")).returncode == 14
 
 
+def test_a_piped_snapshot_gets_no_advice_that_etcd_refuses(cluster: EtcdCluster):
+    command = [sys.executable, "-m", "raftctl", "backup", "save", "-"]
+    done = subprocess.run(command, capture_output=True, env=environment(cluster.folder), check=True)
+    assert done.stdout[-32:] == hashlib.sha256(done.stdout[:-32]).digest()
+    assert b"--record" not in done.stderr
+
+
 def test_backups_are_recorded_and_only_the_latest_intact_ones_are_kept(cluster: EtcdCluster, tmp_path: Path):
     tmp_path = tmp_path.resolve()
 
