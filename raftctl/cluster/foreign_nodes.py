@@ -47,26 +47,29 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
         return {}
     name, cluster_id = meant or formed.most_common(1)[0][0]
     name = name or next((status.cluster for status in statuses.values() if status.cluster_id == cluster_id), "")
+    is_reached = any(status.cluster_id == cluster_id for status in statuses.values())
     found: dict[str, CtlError] = {}
     for url, status in statuses.items():
-        theirs = f"node {status.node_id} of cluster {printable(status.cluster)!r}"
-        superseded = next((alarm for alarm in status.alarms if alarm.code == "superseded"), None)
-        if name and status.cluster != name:
-            message = f"answers as {theirs}, not of {printable(name)!r}"
-        elif status.cluster_id not in {"", cluster_id}:
-            message = (
-                f"answers as {theirs} with the id {status.cluster_id[:8]}; the expected cluster has the id {cluster_id[:8]}"
-            )
-        else:
+        mismatch = _mismatch(status, name, cluster_id)
+        if not mismatch:
             continue
-        if superseded is not None:
+        if superseded := next((alarm for alarm in status.alarms if alarm.code == "superseded"), None):
             message = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
             found[url] = SupersededError("other_cluster", message, hint=superseded.advice)
-            continue
-        is_reached = any(other.cluster_id == cluster_id for other in statuses.values())
-        hint = _remedy(url, status, name, cluster_id if is_reached else None)
-        found[url] = CtlError("other_cluster", message, hint=hint)
+        else:
+            hint = _remedy(url, status, name, cluster_id if is_reached else None)
+            found[url] = CtlError("other_cluster", mismatch, hint=hint)
     return found
+
+
+def _mismatch(status: NodeStatus, name: str, cluster_id: str) -> str:
+    """Return how a node's cluster differs from the expected one, or "". An empty node has no cluster id yet."""
+    theirs = f"node {status.node_id} of cluster {printable(status.cluster)!r}"
+    if name and status.cluster != name:
+        return f"answers as {theirs}, not of {printable(name)!r}"
+    if status.cluster_id not in {"", cluster_id}:
+        return f"answers as {theirs} with the id {status.cluster_id[:8]}; the expected cluster has the id {cluster_id[:8]}"
+    return ""
 
 
 def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> Advice:
@@ -105,6 +108,7 @@ def formed_and_valid(statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus
 
 
 def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, CtlError]:
+    """Return the error of each node that repeats another node's id, or answers at the address of another member."""
     membership = _membership(statuses)
     homes = {address.management.rstrip("/"): node_id for node_id, address in membership.nodes.items()}
 
@@ -115,21 +119,23 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
         return not _is_member(membership, statuses[url]), homes.get(url) != statuses[url].node_id
 
     found: dict[str, CtlError] = {}
-    first: dict[int, str] = {}
-    free = max([*membership.nodes, *(status.node_id for status in statuses.values())], default=0) + 1
+    accepted: dict[int, str] = {}
+    unused_id = max([*membership.nodes, *(status.node_id for status in statuses.values())], default=0) + 1
     for url in sorted(statuses, key=rank):
         status = statuses[url]
-        home = homes.get(url, status.node_id)
-        other = first.setdefault(status.node_id, url)
-        if other != url and not _are_one(status, statuses[other]):
-            message = f"answers as a second node {status.node_id}, besides {other}"
-        elif other == url and home != status.node_id and membership.nodes and not _is_member(membership, status):
-            message = f"answers as node {status.node_id}, but is the address of node {home}"
-            del first[status.node_id]
+        node = status.node_id
+        expected = homes.get(url, node)
+        if node in accepted:
+            if _are_one(status, statuses[accepted[node]]):
+                continue
+            message = f"answers as a second node {node}, besides {accepted[node]}"
+        elif expected != node and not _is_member(membership, status):
+            message = f"answers as node {node}, but is the address of node {expected}"
         else:
+            accepted[node] = url
             continue
-        own = home if home != status.node_id else free
-        found[url] = CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {own}")
+        right_id = expected if expected != node else unused_id
+        found[url] = CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {right_id}")
     return found
 
 

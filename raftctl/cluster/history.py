@@ -88,6 +88,13 @@ class _Line(msgspec.Struct, frozen=True):
     readmitted: list[int] = []
 
 
+class _Request(NamedTuple):
+    """The lines of one request. `end` is None if the node has recorded no outcome."""
+
+    begin: _Line
+    end: _Line | None
+
+
 class Event(msgspec.Struct, frozen=True, kw_only=True):
     """One event of the history.
 
@@ -135,31 +142,51 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     """Return the events in the audit logs of several nodes, oldest first, each once."""
     lines = sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
     ends = {line.id: line for line in lines if line.event == "end"}
-    actions = [(line, ends.get(line.id)) for line in lines if line.event == "begin"]
-    changes = [(begin, end) for begin, end in actions if end is not None and end.status < 300]
-    # An election is requested at one node and may be won by another, so the term in the reply links the two.
-    by_term = {
-        end.effective.get("term"): begin
-        for begin, end in reversed(changes)
-        if begin.path.endswith(("/elect", "/transfer-leader")) and isinstance(end.effective.get("term"), int)
-    }
-    changes = [(begin, end) for begin, end in changes if "/membership/" in begin.path or begin.path.endswith("-revert")]
-    ordered: list[Event] = []
+    requests = [_Request(line, ends.get(line.id)) for line in lines if line.event == "begin"]
+    in_log_order = _agreed_events(lines, requests)
+    others = [*map(_action, _by_command(requests)), *_local_events(lines), *_changes_of_access(lines)]
+    others.sort(key=lambda event: event.at)
+    return list(heapq.merge(others, in_log_order, key=lambda event: event.at))
+
+
+def _agreed_events(lines: Sequence[_Line], requests: Sequence[_Request]) -> list[Event]:
+    """Return the elections and the changes of members, each with the operator who asked for it."""
+    done = [(begin, end) for begin, end in requests if end is not None and end.status < 300]
+    elections = _requested_terms(done)
+    changes = [(begin, end) for begin, end in done if "/membership/" in begin.path or begin.path.endswith("-revert")]
+    events = []
     for line in _agreed(lines):
-        if line.index:
-            during = (begin for begin, end in reversed(changes) if begin.node == line.node and begin.at <= line.at <= end.at)
-            event = _by(_members(line), next(during, None))
+        if line.index:  # an election has no index
+            during = [begin for begin, end in changes if begin.node == line.node and begin.at <= line.at <= end.at]
+            events.append(_by(_members(line), during[-1] if during else None))
         else:
-            event = _by(_election(line), by_term.get(line.term) if line.cause in {"transfer", "requested", ""} else None)
-        ordered.append(event)
-    commands: dict[str, list[tuple[_Line, _Line | None]]] = {}
-    for begin, end in actions:
-        if not _is_noise(begin, end):
-            commands.setdefault(begin.command if MARK in begin.command and not begin.run else begin.id, []).append(
-                (begin, end)
-            )
-    others = [*map(_action, commands.values()), *_local_events(lines), *_changes_of_access(lines)]
-    return list(heapq.merge(sorted(others, key=lambda event: event.at), ordered, key=lambda event: event.at))
+            may_be_requested = line.cause in {"transfer", "requested", ""}
+            events.append(_by(_election(line), elections.get(line.term) if may_be_requested else None))
+    return events
+
+
+def _requested_terms(done: Iterable[tuple[_Line, _Line]]) -> dict[int, _Line]:
+    """Return the first request that led to each term.
+
+    An election is requested at one node and may be won by another, so the term in the reply links the two.
+    """
+    found: dict[int, _Line] = {}
+    for begin, end in done:
+        term = end.effective.get("term")
+        if begin.path.endswith(("/elect", "/transfer-leader")) and isinstance(term, int):
+            found.setdefault(term, begin)
+    return found
+
+
+def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
+    """Group the requests of each typed command. A step of a run, or a request of another client, stays alone."""
+    groups: dict[str, list[_Request]] = {}
+    for request in requests:
+        if _is_noise(request.begin, request.end):
+            continue
+        is_typed = MARK in request.begin.command and not request.begin.run
+        groups.setdefault(request.begin.command if is_typed else request.begin.id, []).append(request)
+    return list(groups.values())
 
 
 def _agreed(lines: Sequence[_Line]) -> list[_Line]:
@@ -192,12 +219,16 @@ def clock_conflicts(logs: Iterable[Iterable[Mapping[str, object]]], tolerance_s:
 
 def revoked_names(logs: Iterable[Iterable[Mapping[str, object]]]) -> frozenset[str]:
     """Return the owners whose credential was revoked. A change of role does not count."""
-    return frozenset(
-        name
-        for log in logs
-        for line in _readable(log)
-        for name in {one.split()[-1] for one in line.revoked} - {one.split()[-1] for one in line.granted}
-    )
+    names: set[str] = set()
+    for log in logs:
+        for line in _readable(log):
+            names |= _owners(line.revoked) - _owners(line.granted)
+    return frozenset(names)
+
+
+def _owners(credentials: Iterable[str]) -> set[str]:
+    """Return the owners of credentials. The owner's name is the last word of each."""
+    return {one.split()[-1] for one in credentials}
 
 
 def removed_nodes(logs: Iterable[Iterable[Mapping[str, object]]]) -> set[int]:
@@ -256,25 +287,34 @@ def _is_noise(begin: _Line, end: _Line | None) -> bool:
     return is_repeated or is_check or begin.path.startswith("/v1/backup/")
 
 
-def _action(requests: Sequence[tuple[_Line, _Line | None]]) -> Event:
+def _action(requests: Sequence[_Request]) -> Event:
     """Return the event of one command. If a request was repeated, its last outcome counts."""
-    first = requests[0][0]
-    served = [(begin, end) for begin, end in requests if end is None or end.code != "not_leader"] or requests
+    first = requests[0].begin
+    served = [one for one in requests if one.end is None or one.end.code != "not_leader"] or requests
     outcomes = {(begin.path, begin.node): _outcome(end) for begin, end in served}
-    outcome = max(reversed(outcomes.values()), key=lambda one: one not in {"done", "accepted"})
+    failures = [outcome for outcome in outcomes.values() if outcome not in {"done", "accepted"}]
+    outcome = (failures or [*outcomes.values()])[-1]
+
     typed = first.command.rpartition(MARK)[0] or first.command
-    what = typed if typed and (not first.run or MARK not in first.command) else _request(first)
+    is_step = bool(first.run) and MARK in first.command
+    what = typed if typed and not is_step else _described(first)
     if what == typed and first.path.endswith(_ON_ONE_NODE) and "--node" not in typed.split():
         what += f" on {node_list(sorted({node for _path, node in outcomes}))}"
-    command = typed if first.run and MARK in first.command else None
-    return _by(Event(at=first.at, kind="action", node=served[0][0].node, what=what, outcome=outcome, command=command), first)
+    command = typed if is_step else None
+    return _by(
+        Event(at=first.at, kind="action", node=served[0].begin.node, what=what, outcome=outcome, command=command), first
+    )
 
 
 def _outcome(end: _Line | None) -> str:
-    return "unfinished" if end is None else end.code or ("accepted" if end.status == 202 else "done")
+    if end is None:
+        return "unfinished"
+    if end.code:
+        return end.code
+    return "accepted" if end.status == 202 else "done"
 
 
-def _request(begin: _Line) -> str:
+def _described(begin: _Line) -> str:
     """Describe a step of a run, or the request of a client that sent no command."""
     path = begin.path.removeprefix("/v1/").removeprefix("trigger/").removeprefix("node/")
     name = _NAMES.get(path, path.replace("membership/", "member remove "))
@@ -287,7 +327,9 @@ def _plain(value: object) -> str:
     """Return a simple value of a request as text. A nested value gives an empty string."""
     if isinstance(value, list):
         return ",".join(map(str, value))
-    return "" if isinstance(value, dict) else str(value).lower() if isinstance(value, bool) else str(value)
+    if isinstance(value, dict):
+        return ""
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _local_events(lines: Iterable[_Line]) -> Iterator[Event]:
@@ -301,7 +343,7 @@ def _local_events(lines: Iterable[_Line]) -> Iterator[Event]:
 
 def _changes_of_access(lines: Iterable[_Line]) -> Iterator[Event]:
     """Yield one event for the nodes that loaded the same change of their files."""
-    copies: dict[str, list[list[_Line]]] = {}
+    copies: dict[str, list[list[_Line]]] = {}  # a node that loads the same change again begins a new round
     for line in lines:
         if line.event == "access":
             changes = {"granted": line.granted, "revoked": line.revoked, "refused the certificate": line.refuse}

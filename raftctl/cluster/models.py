@@ -134,6 +134,11 @@ class RuntimeConfig(msgspec.Struct, frozen=True):
     enable_elect: bool = True
     enable_pre_vote: bool = True
 
+    @property
+    def switched_off(self) -> list[str]:
+        """The names of the switches that are off, without `enable_`."""
+        return [name for name in ("tick", "heartbeat", "elect", "pre_vote") if not getattr(self, f"enable_{name}")]
+
 
 class EngineRun(msgspec.Struct, frozen=True):
     """One run of a node's engine, identified by the incarnation, the start of the process and the start of the engine."""
@@ -411,7 +416,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         """How well the node could lead, in the order of the engine's `Fitness`: a lower number is better."""
         if self.has_alarm("disk_stalled"):
             return 5
-        return 3 if self.out_of_service else 2 if self.is_damaged else int(not self.runtime_config.enable_elect)
+        if self.out_of_service:
+            return 3
+        if self.is_damaged:
+            return 2
+        return 0 if self.runtime_config.enable_elect else 1
 
     @property
     def engine_run(self) -> EngineRun:
@@ -626,8 +635,9 @@ class Problem(Hinted, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.hint_steps is None:
-            for name, text in zip(("detail", "hint"), split_detail(self.detail, self.hint), strict=True):
-                msgspec.structs.force_setattr(self, name, text)
+            detail, hint = split_detail(self.detail, self.hint)
+            msgspec.structs.force_setattr(self, "detail", detail)
+            msgspec.structs.force_setattr(self, "hint", hint)
 
 
 class Expect(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -8,12 +8,16 @@ Arguments are quoted when they are printed. A command from a node is never autom
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
 from raftctl.advice import Advice, Command, EngineCommand, Step, Words
 from raftctl.cluster.released_hints import steps_in
 from raftctl.command_table import COMMANDS, PREFERRED
+
+_ARGUMENTS: Final = ""
+"""The name under which positional arguments are collected. A bare `--` gives this name too."""
 
 
 class HintStep(msgspec.Struct, frozen=True):
@@ -40,16 +44,17 @@ def _command(words: Sequence[str]) -> Command:
     if words[0] not in {Command.program, EngineCommand.program} or not all(map(str.isprintable, words)):
         return Words("", *words)
     end = 3 if " ".join(words[1:3]) in COMMANDS else 2
-    values: dict[str, list[object]] = {"": []}
-    name = ""
+    path = " ".join(words[1:end])
+    values: dict[str, list[object]] = {_ARGUMENTS: []}
+    name = _ARGUMENTS
     for word in words[end:]:
         if word.startswith("--"):
             name = word[2:].replace("-", "_")
             values.setdefault(name, [])
         else:
-            values[name].append(int(word) if word.isascii() and word.isdecimal() and word[0] != "0" else word)
+            is_number = word.isascii() and word.isdecimal() and not word.startswith("0")
+            values[name].append(int(word) if is_number else word)
+    arguments = values.pop(_ARGUMENTS)
+    options = {name: given or True for name, given in values.items()}  # an option without a value is a flag
     kind = Command if words[0] == Command.program else EngineCommand
-    path = " ".join(words[1:end])
-    return kind(PREFERRED.get(path, path), *values.pop("")).with_options(
-        **{name: given or True for name, given in values.items()}
-    )
+    return kind(PREFERRED.get(path, path), *arguments).with_options(**options)

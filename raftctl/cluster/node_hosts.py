@@ -44,16 +44,22 @@ def node_at(typed: str, observed: Observation) -> int:
         CtlError: `usage` if the host has no node, or has several nodes.
     """
     wanted = typed.lower().rpartition("://")[2].rstrip("/")
-    found = set()
-    for node in observed.nodes:
-        member = observed.membership.nodes.get(node.node_id or 0)
-        urls = [node.management, f"http://{node.raft}", *([member.management] if member is not None else [])]
-        for host, port in filter(None, map(host_and_port, urls)):
-            whole = f"[{host}]" if ":" in host else host
-            if node.node_id and wanted in {host, whole, f"{whole}:{port}", re.sub(r"\..*[a-z].*", "", host)}:
-                found.add(node.node_id)
+    found = {node.node_id for node in observed.nodes if node.node_id and wanted in _names_of(observed, node)}
     if not found:
         raise usage(f"no node has the id or host {printable(typed)}", see("member list"))
     if len(found) > 1:
         raise usage(f"{node_list(sorted(found))} are at {printable(typed)}", "name one by its id, or as HOST:PORT")
     return found.pop()
+
+
+def _names_of(observed: Observation, node: NodeReport) -> set[str]:
+    """Return every way to type a host of this node."""
+    urls = [node.management, f"http://{node.raft}"]
+    if member := observed.membership.nodes.get(node.node_id or 0):
+        urls.append(member.management)
+    names = set()
+    for host, port in filter(None, map(host_and_port, urls)):
+        in_url = f"[{host}]" if ":" in host else host
+        without_domain = re.sub(r"\..*[a-z].*", "", host)  # an IPv4 address has no letter, and stays whole
+        names |= {host, in_url, f"{in_url}:{port}", without_domain}
+    return names

@@ -280,7 +280,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         reachable = sum(1 for node_id in config if self.is_up(node_id))
         unknown = sum(1 for node_id in config if self.absence(node_id) is Absence.UNKNOWN)
         return Quorum(
-            len(config), needed, reachable, max(0, reachable - needed), unknown, sum(map(self.answers_only_leader, config))
+            voters=len(config),
+            needed=needed,
+            reachable=reachable,
+            tolerance=max(0, reachable - needed),
+            unknown=unknown,
+            heard=sum(1 for node_id in config if self.answers_only_leader(node_id)),
         )
 
     def answers_only_leader(self, node_id: int) -> bool:
@@ -292,9 +297,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         target = self.replication(node_id)
         if leader is None or target is None or target.state != Flow.REPLICATE or self.absence(node_id) is not Absence.SILENT:
             return False
-        is_recent = (
-            target.last_ack_ms_ago is not None and target.last_ack_ms_ago <= (leader.election_timeout_max_ms or 0) / 2
-        )
+        recent_ms = (leader.election_timeout_max_ms or 0) / 2
+        is_recent = target.last_ack_ms_ago is not None and target.last_ack_ms_ago <= recent_ms
         return is_recent and not self.stall(node_id)
 
     def without(self, node_id: int) -> Observation:
@@ -318,9 +322,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         entry waits for it. The alarm alone is not enough: the file that hangs may be one that no write needs.
         """
         leader = self.leader
+        if leader is None:
+            return ""
         own = self.status(node_id)
-        says_so = own is not None and own is not leader and own.has_alarm("disk_stalled")
-        if leader is None or not (node_id in leader.stalled_members or (says_so and leader.waiting_ms.get(node_id))):
+        reports_stalled_disk = own is not None and own is not leader and own.has_alarm("disk_stalled")
+        delays_entry = bool(leader.waiting_ms.get(node_id))
+        if node_id not in leader.stalled_members and not (reports_stalled_disk and delays_entry):
             return ""
         if node_id == leader.node_id and leader.out_of_service:
             return "is out of service"
@@ -374,10 +381,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         own status is used.
         """
         status = self.status(node_id)
-        if status is None and (report := self.report(node_id)) is not None and report.is_unknown:
-            return Absence.UNKNOWN
         if status is None:
-            return Absence.SILENT
+            report = self.report(node_id)
+            return Absence.UNKNOWN if report is not None and report.is_unknown else Absence.SILENT
         if status.stopped or status.fatal is not None:
             return Absence.DOWN
         incarnations = self.membership.incarnations.get(node_id, ())
@@ -442,8 +448,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         status = node.status
         if status is None and node.is_superseded:
             return "superseded"
+        if status is None and node.is_unknown:
+            return "unknown"
         if status is None:
-            return "unknown" if node.is_unknown else "misplaced" if node.is_misplaced else "unreachable"
+            return "misplaced" if node.is_misplaced else "unreachable"
         if status.state == State.LEARNER and (not status.is_started or self.is_new_incarnation(status)):
             return "blank"
         is_wiped = status.recovering is not None and not status.stopped and self.role(node.node_id) == Role.VOTER
@@ -491,7 +499,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def why_behind(self, node_id: int, lag_max: float) -> str:
         """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""
         if self.has_caught_up(node_id, lag_max) or self.absence(node_id) is Absence.STALLED:
-            return f"node {node_id} {stall}" if (stall := self.stall(node_id)) else ""
+            stall = self.stall(node_id)
+            return f"node {node_id} {stall}" if stall else ""
         target = self.replication(node_id)
         return f"node {node_id} is {target.condition}" if target else f"the leader does not replicate to node {node_id}"
 
@@ -525,7 +534,8 @@ def _are_apart(one: str, other: str) -> bool:
     """
     if one == other:
         return False
-    (host, _, port), (other_host, _, other_port) = one.rpartition(":"), other.rpartition(":")
+    host, _, port = one.rpartition(":")
+    other_host, _, other_port = other.rpartition(":")
     return port != other_port or (_is_number(host) and _is_number(other_host))
 
 

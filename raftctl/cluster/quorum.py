@@ -65,7 +65,8 @@ def _weakest(observed: Observation, sets: Collection[Ids], without: Ids, joining
     counts = []
     for config in sets:
         up = sum(node not in without and (node in joining or observed.is_up(node)) for node in config)
-        counts.append(Count(len(config), majority(len(config)), up, up - majority(len(config))))
+        needed = majority(len(config))
+        counts.append(Count(voters=len(config), needed=needed, up=up, failure_tolerance=up - needed))
     return min(counts, key=lambda one: one.failure_tolerance, default=Count(0, 0, 0, 0))
 
 
@@ -101,16 +102,15 @@ def _candidate(observed: Observation, node: int, sets: Collection[Ids], electors
         return Candidate(node, False, (), str(absence))
     own = status.last_log or BEFORE_LOG
     votes = tuple(other for other in electors if other == node or _log_end(observed, other) <= own)
-    refuses = [other for other in electors if other not in votes]
-    if all(len([other for other in config if other in votes]) >= majority(len(config)) for config in sets):
-        switched_off = (
-            ""
-            if status.runtime_config.enable_elect
-            else "; its automatic elections are switched off, so it campaigns only on request"
-        )
-        return Candidate(node, True, votes, f"log up to {index_of(own)}{switched_off}")
-    longer = f"; longer logs: {node_list(refuses)}" if refuses else ""
-    return Candidate(node, False, votes, f"log up to {index_of(own)}, too few votes{longer}")
+    can_win = all(len({*config} & {*votes}) >= majority(len(config)) for config in sets)
+    why = f"log up to {index_of(own)}"
+    if not can_win:
+        why += ", too few votes"
+        if refusing := [other for other in electors if other not in votes]:
+            why += f"; longer logs: {node_list(refusing)}"
+    elif not status.runtime_config.enable_elect:
+        why += "; its automatic elections are switched off, so it campaigns only on request"
+    return Candidate(node, can_win, votes, why)
 
 
 def _log_end(observed: Observation, node: int) -> LogId:

@@ -69,6 +69,10 @@ def site_among(statuses: Sequence[NodeStatus], node: int | None) -> Site:
         if status.node_id == node:
             return site_of(status)
     addresses = [one.membership.nodes[node] for one in statuses if node is not None and node in one.membership.nodes]
-    if addresses and pod_at(addresses[0].management):
+    if not addresses:
+        return Site()
+    if pod_at(addresses[0].management):
         return Site(statuses[0].deployment or Deployment(), addresses[0])
-    return Site(SHIPPED, addresses[0]) if addresses and all(one.deployment == SHIPPED for one in statuses) else Site()
+    if all(one.deployment == SHIPPED for one in statuses):
+        return Site(SHIPPED, addresses[0])
+    return Site()
