@@ -33,18 +33,28 @@ def sources(observed: Observation, *, stale: bool, failed: Mapping[int, str]) ->
     reasons = {status.node_id: why_not(observed, status) for status in observed.statuses}
     able = [status for status in observed.statuses if not reasons[status.node_id] and status.node_id not in failed]
     if not able:
-        each = [f"node {node_id} {why or f'failed: {failed[node_id]}'}" for node_id, why in sorted(reasons.items())]
-        salvage = Advice("to save the intact keys", Command("backup save", FILE, skip_damaged=True))
-        hint = Advice(see("doctor"), salvage if any(status.is_damaged for status in observed.statuses) else None)
-        raise CtlError("no_healthy_member", f"no node can make a backup: {'; '.join(each)}", hint=hint)
+        raise _no_source(observed, reasons, failed)
 
-    def rank(status: NodeStatus) -> tuple[int, int]:
-        lag = -index_of(status.applied) if stale else observed.lag(status.node_id) or 0
-        # A removed node may not know that it was removed, and hears from no leader.
-        is_removed = status.node_id not in observed.membership.members
-        return (3 if is_removed else 2 if status.alarms else 1 if status.leads else 0), lag
+    if stale:
+        return sorted(able, key=lambda status: (-index_of(status.applied), _rank(observed, status)))
+    return sorted(able, key=lambda status: (_rank(observed, status), observed.lag(status.node_id) or 0))
 
-    return sorted(able, key=lambda status: rank(status)[::-1] if stale else rank(status))
+
+def _rank(observed: Observation, status: NodeStatus) -> int:
+    """Return how well a node suits a backup, whatever its lag. A lower number is better."""
+    if status.node_id not in observed.membership.members:  # it may not know that it was removed, and hears from no leader
+        return 3
+    if status.alarms:
+        return 2
+    return 1 if status.leads else 0
+
+
+def _no_source(observed: Observation, reasons: Mapping[int, str], failed: Mapping[int, str]) -> CtlError:
+    each = [f"node {node} {why}" if why else f"node {node} failed: {failed[node]}" for node, why in sorted(reasons.items())]
+    hint = see("doctor")
+    if any(status.is_damaged for status in observed.statuses):
+        hint = Advice(hint, "to save the intact keys", Command("backup save", FILE, skip_damaged=True))
+    return CtlError("no_healthy_member", f"no node can make a backup: {'; '.join(each)}", hint=hint)
 
 
 def why_not(observed: Observation, status: NodeStatus) -> str:

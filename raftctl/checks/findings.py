@@ -129,11 +129,10 @@ def enforce(findings: Sequence[Finding], what: str) -> None:
 
 
 def _hints(failed: Sequence[Finding]) -> Hint:
-    """Return what to do about the failed rules. Overrides are mentioned only if they are
-    sufficient.
-    """
-    enough = all(item.overridable for item in failed)
-    steps = [step for item in failed if enough or not item.overridable for step in Advice(item.hint).steps]
-    if not steps and enough:
-        return "to continue anyway, add " + " ".join(dict.fromkeys(f"--override {item.rule}" for item in failed))
-    return Advice(*dict.fromkeys(steps))
+    """Return what to do about the failed rules. If any of them cannot be overridden, the others get no hint."""
+    binding = [item for item in failed if not item.overridable]
+    steps = [step for item in binding or failed for step in Advice(item.hint).steps]
+    if binding or steps:
+        return Advice(*dict.fromkeys(steps))
+    overrides = dict.fromkeys(f"--override {item.rule}" for item in failed)
+    return f"to continue anyway, add {' '.join(overrides)}"

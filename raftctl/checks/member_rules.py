@@ -4,6 +4,8 @@ other run.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint, see
@@ -30,21 +32,28 @@ def one_leader(observed: Observation) -> Finding:
 
     Nodes that are stopped, failed, blank or excluded from the quorum are ignored.
     """
+    leader = observed.leader
     voters = observed.membership.voters
-    asked = [status for status in observed.statuses if status.node_id in voters and observed.runs(status.node_id)]
-    asked = [status for status in asked if not status.takes_no_part]
-    words = sorted({(status.leader or 0, status.term) for status in asked})
-    agree = observed.leader is not None and words == [(observed.leader.node_id, observed.leader.term)]
-    measured = listed(f"{f'node {leader}' if leader else 'no node'} leads term {term}" for leader, term in words)
-    who = "1 voter reports" if len(asked) == 1 else f"{len(asked)} voters report"
-    measured = f"{who}: {measured}"
-    hint = Advice("if this persists", Command("doctor")) if observed.quorum.reached else ""
+    running = [status for status in observed.statuses if status.node_id in voters and observed.runs(status.node_id)]
+    asked = [status for status in running if not status.takes_no_part]
+    reported = sorted({(status.leader or 0, status.term) for status in asked})
+    agree = leader is not None and reported == [(leader.node_id, leader.term)]
     cut_off = [status.node_id for status in asked if observed.absence(status.node_id) is Absence.UNREACHED]
-    if observed.leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum:
+
+    measured = _who_leads(len(asked), reported)
+    if leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum:
         measured, _hint = no_leader(observed)  # the rules about the voters say how to bring them back
     elif cut_off and not agree:
         measured += f"; the leader cannot reach {node_list(cut_off)}"
+    hint = Advice("if this persists", Command("doctor")) if observed.quorum.reached else ""
     return finding("one-leader", agree, measured, "all report the same leader and term", hint=hint)
+
+
+def _who_leads(voters: int, reported: Iterable[tuple[int, int]]) -> str:
+    """Return what so many voters report. `reported` has pairs of a leader and a term, with 0 for no leader."""
+    who = "1 voter reports" if voters == 1 else f"{voters} voters report"
+    claims = [f"node {leader} leads term {term}" if leader else f"no node leads term {term}" for leader, term in reported]
+    return f"{who}: {listed(claims)}"
 
 
 def config_settled(observed: Observation, target: int | None) -> Finding:
@@ -66,11 +75,12 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
 
 
 def others_healthy(observed: Observation, target: int) -> Finding:
+    """Check that every other voter keeps up with the leader. If some do not, only they are named."""
     timeout_ms = observed.view.election_timeout_max_ms if observed.view is not None else None
     contact_ms = max(timeout_ms or 0.0, CONTACT_MS_MIN)
     health = {node_id: _health(observed, node_id, contact_ms) for node_id in other_voters(observed, target)}
-    all_well = all(well for _word, well in health.values())
-    named = [f"node {node_id} {word}" for node_id, (word, well) in health.items() if all_well or not well]
+    all_well = all(is_well for _text, is_well in health.values())
+    named = [f"node {node_id} {text}" for node_id, (text, is_well) in health.items() if all_well or not is_well]
     measured = ", ".join(named) or "no other voter"
     threshold = f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(contact_ms)}"
     hint = "" if all_well else "if a quorum of the other voters is enough for you, add --override others-healthy"
@@ -78,23 +88,25 @@ def others_healthy(observed: Observation, target: int) -> Finding:
 
 
 def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str, bool]:
+    """Return a voter's condition, as the text that follows its name, and whether the voter is healthy."""
     if (status := observed.status(node_id)) is not None and status.is_damaged:
         return f"has {status.data_fault} data", False
     if observed.absence(node_id) is Absence.STALLED:
         return observed.stall(node_id), False
     if observed.leader is not None and observed.leads(node_id):
         quorum_ms = observed.leader.last_quorum_acked_ms_ago
-        return f"leads (quorum contact {human_ms(quorum_ms)} ago)", quorum_ms is None or quorum_ms <= contact_ms
+        has_quorum = quorum_ms is None or quorum_ms <= contact_ms
+        return f"leads (quorum contact {human_ms(quorum_ms)} ago)", has_quorum
     if status is None or node_id in observed.down:
         return str(observed.absence(node_id)), False
     replication = observed.replication(node_id)
     if replication is None:
         return "has an unknown state, because no leader reports on it", False
-    contact = replication.last_ack_ms_ago
-    is_in_contact = contact is not None and contact <= contact_ms
-    well = replication.lag <= LAG_MAX and is_in_contact and replication.state == Flow.REPLICATE
-    heard = "no contact yet" if contact is None else f"last contact {human_ms(contact)} ago"
-    return f"is {replication.condition}, {heard}", well
+    silent_ms = replication.last_ack_ms_ago
+    is_in_contact = silent_ms is not None and silent_ms <= contact_ms
+    is_well = replication.lag <= LAG_MAX and is_in_contact and replication.state == Flow.REPLICATE
+    heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
+    return f"is {replication.condition}, {heard}", is_well
 
 
 def no_other_recovering(observed: Observation, target: int, *, may_be_blank: bool = False) -> Finding:
@@ -103,11 +115,11 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
     With `may_be_blank`, other members may wait with an empty data directory or an older copy. Such members
     count as down.
     """
-    lost = {status.node_id for status in observed.statuses if may_be_blank and _awaits_admission(observed, status)}
+    waiting = [status.node_id for status in observed.statuses if _awaits_admission(observed, status)]
+    excused = {target, *waiting} if may_be_blank else {target}
     found: list[str] = []
-    members = {*observed.membership.members}
     for status in observed.statuses:
-        if status.node_id == target or status.node_id not in members - lost:
+        if status.node_id in excused or status.node_id not in observed.membership.members:
             continue  # a blank node outside the cluster does not matter
         if status.recovering is not None:
             found.append(f"node {status.node_id} is recovering")
@@ -116,12 +128,11 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
     for node_id, replication in observed.targets.items():
         if node_id != target and replication.revert_armed:
             found.append(f"node {node_id} is allowed to rejoin with less data")
-        if node_id not in {target, *lost} and replication.state == Flow.REVERTED:
+        if node_id not in excused and replication.state == Flow.REVERTED:
             found.append(f"node {node_id} has lost entries")
     threshold = "no other member is blank, is recovering, has lost entries or may rejoin with less data"
-    return finding(
-        "no-other-recovering", not found, ", ".join(found) or "none", threshold, hint=see("doctor") if found else ""
-    )
+    hint = see("doctor") if found else ""
+    return finding("no-other-recovering", not found, ", ".join(found) or "none", threshold, hint=hint)
 
 
 def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
@@ -130,12 +141,14 @@ def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
+    """Check that the leader's data is intact and complete, so that the target can be rebuilt from it."""
     leader = observed.leader
     required = "a leader with all data"
     if leader is None:
         return finding("snapshot-or-log", False, "no node leads", required)
-    others = [observed.status(node) for node in observed.membership.voters if node != target]
-    if leader.is_damaged and others and all(status is None or status.is_damaged for status in others):
+    others = [observed.status(node) for node in other_voters(observed, target)]
+    has_intact_voter = any(status is not None and not status.is_damaged for status in others)
+    if leader.is_damaged and others and not has_intact_voter:
         hint = Advice("do not wipe any node, because each may have data that the others lack; see", Command("doctor"))
         return finding("snapshot-or-log", False, "no other voter that answers has intact data", required, hint=hint)
     if leader.is_damaged and leader.node_id != target:
@@ -170,8 +183,9 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, 
         hint = hint or Advice("unless another rejoin is in progress", revoke)
     status = observed.status(target)
     is_fenced = status is not None and must_retire(observed, status)
-    if status is not None and status.recovering is not None and not status.cannot_start and not (retires and is_fenced):
-        found.append(f"node {target} is recovering up to {status.recovering.until}")
+    recovery = status.recovering if status is not None and not status.cannot_start else None
+    if recovery is not None and not (retires and is_fenced):
+        found.append(f"node {target} is recovering up to {recovery.until}")
         start_over = "to start over, add --override no-lock"
         wait = Advice("to wait for the node to recover by itself", Command("health", wait=True), start_over)
         hint = hint or (for_older_copy(observed, target) if is_fenced else wait)
@@ -194,8 +208,8 @@ def quorum_without_target(observed: Observation, target: int) -> Finding:
     if count <= 2 and observed.is_up(target):
         hint = f"every quorum needs node {target}, so grow the cluster to three voters first"
     elif count <= 2:
-        hint = f"the other voters are too few for a quorum, so restore the data directory of node {target} as it was when the node stopped"
-        hint = Advice(hint, IF_LOST if has_lost_vote(observed, target) else "")
+        restore = f"the other voters are too few for a quorum, so restore the data directory of node {target} as it was when the node stopped"
+        hint = Advice(restore, IF_LOST if has_lost_vote(observed, target) else "")
     return finding("quorum-without-target", len(up) >= quorum, measured, f"at least {quorum}", hint=hint)
 
 
@@ -209,6 +223,7 @@ def other_voters(observed: Observation, target: int) -> list[int]:
 
 
 def voters_up_without(observed: Observation, target: int) -> str:
+    """Return a text such as `1 of 3 voters is up without node 2 (node 3 does not answer)`."""
     count = len(observed.membership.voters)
     down = [node_id for node_id in other_voters(observed, target) if not observed.is_up(node_id)]
     absent = [f"node {node_id} {observed.absences[node_id]}" for node_id in down]

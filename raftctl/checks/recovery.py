@@ -138,17 +138,25 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def _applied(self) -> LogId:
-        return (self.state_machine.applied if self.state_machine is not None else None) or BEFORE_LOG
+        return (self.state_machine or _Machine()).applied or BEFORE_LOG
+
+    @property
+    def _purged(self) -> LogId:
+        return (self.log or _Log()).purged or BEFORE_LOG
+
+    @property
+    def _log_end(self) -> LogId:
+        return (self.log or _Log()).last or BEFORE_LOG
 
     @property
     def _states(self) -> list[LogId]:
         """The last entry of each usable state that the log can continue."""
         states = [BEFORE_LOG, *(snapshot.last_log_id for snapshot in self.snapshots or () if snapshot.is_whole)]
+        is_intact = all(problem.part != "state_machine" for problem in self.problems)
         is_salvaged = self.skips_damaged and self.state_machine is not None and self.state_machine.is_salvageable
-        if is_salvaged or all(problem.part != "state_machine" for problem in self.problems):
+        if is_intact or is_salvaged:
             states.append(self._applied)
-        purged = (self.log.purged if self.log is not None else None) or BEFORE_LOG
-        return [state for state in states if state >= purged]
+        return [state for state in states if state >= self._purged]
 
     @property
     def has_state(self) -> bool:
@@ -180,7 +188,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def last(self) -> LogId:
         """The last entry of the log, or of an intact state that is ahead of the log."""
-        return max([(self.log.last if self.log is not None else None) or BEFORE_LOG, *self._states])
+        return max([self._log_end, *self._states])
 
     @property
     def committed(self) -> LogId:
@@ -264,15 +272,9 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     _check_together(reports, lost)
     configuration = _newest_configuration(reports)
     committed = max(report.committed for report in reports)
-    usable = [report for report in reports if report.has_state] or reports
-    holding = [report for report in usable if report.last >= committed and report.last.index >= committed.index]
-    chosen = max(
-        holding or usable,
-        key=lambda report: (report.last.term, report.last.index, not report.leaves_keys_out, -report.node_id),
-    )
+    chosen = _newest_log(reports, committed)
     contacts = [report.contact.at for report in reports if report.contact is not None and report.contact.last <= chosen.last]
-    covered = [report for report in reports if report.has_whole_log and report.last <= chosen.last and chosen.has_state]
-    whole = {report.node_id: report.identity.incarnation for report in covered}
+    covered = _covered_by(chosen, reports)
     forks = {report.node_id: _fork(report, chosen) for report in reports if report is not chosen}
     return Choice(
         cluster=chosen.identity.cluster,
@@ -283,9 +285,27 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         lost=dict(lost),
         committed=committed,
         level_until=max(contacts, default=None),
-        loses_nothing=all(_holds_one_of_each_quorum(config, whole) for config in configuration.configs),
+        loses_nothing=all(_holds_one_of_each_quorum(config, covered) for config in configuration.configs),
         forks={node: fork for node, fork in forks.items() if fork is not None},
     )
+
+
+def _newest_log(reports: Sequence[Report], committed: LogId) -> Report:
+    """Return the survivor to continue from: if possible, one with a readable state and every committed entry."""
+    usable = [report for report in reports if report.has_state] or reports
+    holding = [report for report in usable if report.last >= committed and report.last.index >= committed.index]
+    return max(
+        holding or usable,
+        key=lambda report: (report.last.term, report.last.index, not report.leaves_keys_out, -report.node_id),
+    )
+
+
+def _covered_by(chosen: Report, reports: Sequence[Report]) -> dict[int, str]:
+    """Return the incarnation of each survivor whose log is whole, and not newer than the chosen log."""
+    if not chosen.has_state:
+        return {}
+    covered = [report for report in reports if report.has_whole_log and report.last <= chosen.last]
+    return {report.node_id: report.identity.incarnation for report in covered}
 
 
 def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
@@ -333,7 +353,8 @@ def _fork(report: Report, chosen: Report) -> int | None:
     ours = chosen.log
     first = max((theirs.purged or BEFORE_LOG).index, (ours.purged or BEFORE_LOG).index) + 1
     upto = min((theirs.last or BEFORE_LOG).index, (ours.last or BEFORE_LOG).index)
-    starts = {first, *(run.first_index for log in (theirs, ours) for run in log.runs)}
+    # Two logs can begin to differ only where the leader changes in one of them.
+    starts = {first, *(run.first_index for run in (*theirs.runs, *ours.runs))}
     for index in sorted(start for start in starts if first <= start <= upto):
         if _leader_at(theirs, index) != _leader_at(ours, index):
             return index
@@ -354,14 +375,6 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
     Args:
         signs: What runs at the addresses of the cluster's members and at the context's endpoints.
     """
-    configuration = choice.configuration
-    sound = choice.sound
-    left = [
-        f"{_left(config, sound)} of {len(config)} voters {by_count(_left(config, sound), 'is', 'are')} left, {majority(len(config))} needed"
-        for config in configuration.configs
-    ]
-    has_quorum = bool(left) and all(_left(config, sound) >= majority(len(config)) for config in configuration.configs)
-    missing = [node for node in sorted(configuration.members) if choice.survivor(node) is None and node not in choice.lost]
     alive = {
         status.node_id
         for status in signs.statuses.values()
@@ -371,36 +384,47 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
         report.node_id for report in choice.survivors if report.running_process is not None or report.node_id in alive
     ]
     return [
-        finding(
-            "majority-lost",
-            not has_quorum,
-            "; ".join(left) or "no configuration is known",
-            "the survivors are too few for a quorum",
-            hint="no recovery is needed: start the surviving nodes",
-        ),
-        finding(
-            "all-accounted",
-            not missing,
-            f"there is no report of {node_list(missing)}" if missing else "every member has a report or is named in --lost",
-            "a report or a --lost reason for each voter and learner",
-            hint=Advice(
-                "pass the report of each node whose data still exists",
-                "for a destroyed node, add " + " ".join(f'--lost {node}="WHY"' for node in missing),
-            ),
-        ),
+        _majority_lost(choice),
+        _all_accounted(choice),
         _lost_silent(sorted(alive.difference(running)), signs),
-        finding(
-            "stopped",
-            not running,
-            f"{node_list(running, 'was', 'were')} running during or after the report"
-            if running
-            else "every survivor is stopped",
-            "reports of stopped nodes",
-            hint="stop the node, and make its report again",
-        ),
+        _stopped(running),
         _not_recovered(choice, signs),
         *_state_rules(choice),
     ]
+
+
+def _majority_lost(choice: Choice) -> Finding:
+    configs = choice.configuration.configs
+    sound = choice.sound
+    has_quorum = bool(configs) and all(_left(config, sound) >= majority(len(config)) for config in configs)
+    counts = []
+    for config in configs:
+        left = _left(config, sound)
+        counts.append(f"{left} of {len(config)} voters {by_count(left, 'is', 'are')} left, {majority(len(config))} needed")
+    measured = "; ".join(counts) or "no configuration is known"
+    hint = "no recovery is needed: start the surviving nodes"
+    return finding("majority-lost", not has_quorum, measured, "the survivors are too few for a quorum", hint=hint)
+
+
+def _all_accounted(choice: Choice) -> Finding:
+    members = sorted(choice.configuration.members)
+    missing = [node for node in members if choice.survivor(node) is None and node not in choice.lost]
+    measured = (
+        f"there is no report of {node_list(missing)}" if missing else "every member has a report or is named in --lost"
+    )
+    options = " ".join(f'--lost {node}="WHY"' for node in missing)
+    hint = Advice("pass the report of each node whose data still exists", f"for a destroyed node, add {options}")
+    return finding(
+        "all-accounted", not missing, measured, "a report or a --lost reason for each voter and learner", hint=hint
+    )
+
+
+def _stopped(running: Sequence[int]) -> Finding:
+    measured = "every survivor is stopped"
+    if running:
+        measured = f"{node_list(running, 'was', 'were')} running during or after the report"
+    hint = "stop the node, and make its report again"
+    return finding("stopped", not running, measured, "reports of stopped nodes", hint=hint)
 
 
 def _state_rules(choice: Choice) -> list[Finding]:

@@ -6,10 +6,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from typing import Final
 
-import msgspec
-
-from raftctl.advice import Advice, Command, Hint, see
+from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
     config_settled,
@@ -39,7 +38,9 @@ from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import listed, node_list
 
-_SPACE_LATER = finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
+_SAME_NODE: Final = "reachable, expected incarnation, no acknowledged entry missing"
+_BLANK_VOTER: Final = "a voter with a new, empty data directory"
+_SPACE_LATER: Final = finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
 
 
 def rejoin_rules(
@@ -90,36 +91,41 @@ def comparable(observed: Observation, target: int) -> list[Finding]:
 
 
 def _identity(observed: Observation, target: int) -> Finding:
+    """Check that the node answers with the data directory that the membership names."""
     status = observed.status(target)
-    report = observed.report(target)
-    threshold = "reachable, expected incarnation, no acknowledged entry missing"
     if status is None:
-        why = report.silence if report is not None else "does not answer: no endpoint and no member has this id"
-        hint: Hint = for_silent_node(observed, target)
-        if report is not None and report.is_misplaced and report.error is not None:
-            hint = report.error.hint
-        return finding("identity", False, f"node {target} {why}", threshold, hint=hint)
+        return _identity_of_silent(observed, target)
     if observed.knows_members and target not in observed.membership.members:
-        return finding("identity", False, f"node {target} is not a member", threshold, hint=to_add_again(status))
+        return finding("identity", False, f"node {target} is not a member", _SAME_NODE, hint=to_add_again(status))
+
     incarnations = observed.membership.incarnations.get(target, ())
     named = f"expected: {listed(incarnation[:8] for incarnation in incarnations)}" if incarnations else "none expected"
     measured = f"{status.cluster}/{target}, incarnation {status.incarnation[:8]}, {named}"
     if status.directory_gone:
         text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
-        return finding("identity", False, text, threshold, hint=for_missing_directory(observed, target))
-    if is_older_copy(observed, status) or (observed.is_new_incarnation(status) and must_retire(observed, status)):
+        return finding("identity", False, text, _SAME_NODE, hint=for_missing_directory(observed, target))
+    is_earlier_incarnation = observed.is_new_incarnation(status) and must_retire(observed, status)
+    if is_older_copy(observed, status) or is_earlier_incarnation:
         text = f"{measured}; it has lost acknowledged entries, and may have lost its vote"
-        return finding("identity", False, text, threshold, hint=for_older_copy(observed, target))
-    fresh = not status.is_started or observed.is_new_incarnation(status)
-    hint = Advice()
-    if fresh and incarnations:
-        hint = for_new_incarnation(observed, target).under("its data directory is new")
-    same_cluster = (status.cluster, status.cluster_id) == (observed.cluster, observed.cluster_id)
-    holds = same_cluster and status.is_started and status.incarnation in incarnations
-    if holds and status.has_alarm("disk_stalled"):  # a disk that is merely slow can still be rebuilt
-        text = f"the disk of node {target} is stalled, and a rebuild fails while it hangs"
-        return warning("identity", text, "repair the disk first; the node then returns by itself")
-    return finding("identity", holds, measured, threshold, hint=hint)
+        return finding("identity", False, text, _SAME_NODE, hint=for_older_copy(observed, target))
+    if not status.is_started or status.incarnation not in incarnations:
+        hint = for_new_incarnation(observed, target).under("its data directory is new") if incarnations else ""
+        return finding("identity", False, measured, _SAME_NODE, hint=hint)
+    if (status.cluster, status.cluster_id) != (observed.cluster, observed.cluster_id):
+        return finding("identity", False, measured, _SAME_NODE)
+    if status.has_alarm("disk_stalled"):  # a disk that is merely slow can still be rebuilt
+        measured = f"the disk of node {target} is stalled, and a rebuild fails while it hangs"
+        return warning("identity", measured, "repair the disk first; the node then returns by itself")
+    return finding("identity", True, measured, _SAME_NODE)
+
+
+def _identity_of_silent(observed: Observation, target: int) -> Finding:
+    report = observed.report(target)
+    why = report.silence if report is not None else "does not answer: no endpoint and no member has this id"
+    hint = for_silent_node(observed, target)
+    if report is not None and report.is_misplaced and report.error is not None:
+        hint = report.error.hint
+    return finding("identity", False, f"node {target} {why}", _SAME_NODE, hint=hint)
 
 
 def _not_leader(observed: Observation, target: int) -> Finding:
@@ -137,27 +143,29 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
     n is the number of voters, and q is the size of a quorum. Every later quorum then includes a holder.
     If the target is a learner, the leader requires a whole quorum, as for any entry.
     """
+    rule = "holders-without-target"
     voters = observed.membership.voters
-    count = len(voters)
-    quorum = majority(count)
-    is_voter = target in voters
-    needed = in_every_majority(count) if is_voter else quorum
+    quorum = majority(len(voters))
+    needed = in_every_majority(len(voters)) if target in voters else quorum
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
-    holds = bool(up) and len(up) >= needed
-    hint = see("doctor")
-    if voters == (target,):
-        grow = TO_GROW.under("if its data is intact") if observed.is_up(target) else ""
-        hint = Advice("a cluster of one node has no others to rebuild it from", grow, hint)
-    result = finding("holders-without-target", holds, measured, f"at least {needed}", hint="" if holds else hint)
-    if holds and len(up) < quorum:
-        stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
-        if any(status.runtime_config.enable_elect for status in observed.statuses if status.node_id in up):
-            return msgspec.structs.replace(result, verdict=Verdict.WARN, measured=stop)
-        stop += f", and no leader could be elected then, as {node_list(up, 'is', 'are')} drained"
-        undrain = Advice(Command("drain", up[0], undo=True))
-        return msgspec.structs.replace(result, verdict=Verdict.FAIL, measured=stop, hint=undrain)
-    return result
+    required = f"at least {needed}"
+    if not up or len(up) < needed:
+        return finding(rule, False, measured, required, hint=_to_get_holders(observed, target))
+    if len(up) >= quorum:
+        return finding(rule, True, measured, required)
+    writes_stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
+    if any(node not in observed.drained for node in up):
+        return warning(rule, writes_stop, required)
+    no_election = f"{writes_stop}, and no leader could be elected then, as {node_list(up, 'is', 'are')} drained"
+    return finding(rule, False, no_election, required, hint=Command("drain", up[0], undo=True))
+
+
+def _to_get_holders(observed: Observation, target: int) -> Advice:
+    if observed.membership.voters != (target,):
+        return see("doctor")
+    grow = TO_GROW.under("if its data is intact") if observed.is_up(target) else ""
+    return Advice("a cluster of one node has no others to rebuild it from", grow, see("doctor"))
 
 
 def wipe_rules(observed: Observation, target: int) -> list[Finding]:
@@ -237,38 +245,46 @@ def blank_rules(
 def _blank_target(observed: Observation, target: int, *, starts: bool, retires: bool, is_asked: bool) -> Finding:
     """Check that the node's data directory is new and empty, or is an older copy that the run sets aside."""
     status = observed.status(target)
-    is_voter = target in observed.membership.voters
-    incarnations = observed.membership.incarnations.get(target, ())
-    threshold = "a voter with a new, empty data directory"
     if status is None:
-        report = observed.report(target)
-        if report is not None and report.is_misplaced and report.error is not None:
-            return finding("blank-target", False, f"node {target} {report.silence}", threshold, hint=report.error.hint)
-        measured = f"node {target} does not answer" + ("; it is started first" if starts else "")
-        hint = "" if starts else for_silent_node(observed, target)
-        return finding("blank-target", starts and is_voter, measured, threshold, hint=hint)
+        return _silent_blank_target(observed, target, starts=starts)
+
+    incarnations = observed.membership.incarnations.get(target, ())
     expected = listed(incarnation[:8] for incarnation in incarnations)
     measured = f"incarnation {status.incarnation[:8]}, {status.bootstrap_state}; expected: {expected}"
-    same_cluster = observed.view is not None and status.cluster == observed.view.cluster
-    is_blank = bool(incarnations) and status.incarnation not in incarnations
+    will_be_empty = observed.is_new_incarnation(status)
     if must_retire(observed, status):
-        if is_blank and observed.has_caught_up(target, math.inf):
+        if observed.is_new_incarnation(status) and observed.has_caught_up(target, math.inf):
             text = f"{measured}; the leader replicates to another process as node {target}"
-            return finding("blank-target", False, text, threshold, hint="stop the process that has the old data directory")
+            stop = "stop the process that has the old data directory"
+            return finding("blank-target", False, text, _BLANK_VOTER, hint=stop)
+        older_copy = f"{measured}; the directory is an older copy"
         if not has_quorum_without(observed, target):
-            text = f"{measured}; the directory is an older copy"
-            return finding("blank-target", False, text, threshold, hint=for_older_copy(observed, target))
-        is_blank = retires
-        measured += "; the directory is an older copy" + (", and is moved aside first" if retires else "")
-    hint = _advice_for_known_incarnation(observed, status) if not is_blank and is_voter else Advice()
-    if is_blank and not is_voter:
-        hint = Advice("a learner has no vote to lose", Command("trigger allow-next-revert", to=target))
-    holds = is_voter and same_cluster and is_blank
-    if holds and (alarm := status.data_elsewhere) is not None:
+            return finding("blank-target", False, older_copy, _BLANK_VOTER, hint=for_older_copy(observed, target))
+        measured = f"{older_copy}, and is moved aside first" if retires else older_copy
+        will_be_empty = retires
+
+    if target not in observed.membership.voters:
+        allow = Advice("a learner has no vote to lose", Command("trigger allow-next-revert", to=target))
+        return finding("blank-target", False, measured, _BLANK_VOTER, hint=allow if will_be_empty else "")
+    if not will_be_empty:
+        return finding("blank-target", False, measured, _BLANK_VOTER, hint=_advice_for_known_incarnation(observed, status))
+    if status.cluster != observed.cluster:
+        return finding("blank-target", False, measured, _BLANK_VOTER)
+    if (alarm := status.data_elsewhere) is not None:
         hint = for_new_incarnation(observed, target)
         found = finding("blank-target", False, alarm.detail, "no sign of the node's data elsewhere", hint=hint)
         return found.as_warning() if is_asked else found
-    return finding("blank-target", holds, measured, threshold, hint=hint)
+    return finding("blank-target", True, measured, _BLANK_VOTER)
+
+
+def _silent_blank_target(observed: Observation, target: int, *, starts: bool) -> Finding:
+    report = observed.report(target)
+    if report is not None and report.is_misplaced and report.error is not None:
+        return finding("blank-target", False, f"node {target} {report.silence}", _BLANK_VOTER, hint=report.error.hint)
+    measured = f"node {target} does not answer"
+    if not starts:
+        return finding("blank-target", False, measured, _BLANK_VOTER, hint=for_silent_node(observed, target))
+    return finding("blank-target", target in observed.membership.voters, f"{measured}; it is started first", _BLANK_VOTER)
 
 
 def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> Advice:

@@ -5,9 +5,8 @@ Source: docs/disaster.md.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final
 
 from raftctl.advice import REPORT, Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, finding
@@ -15,11 +14,9 @@ from raftctl.checks.recovery import not_identified
 from raftctl.checks.recovery_advice import to_readmit
 from raftctl.cluster.models import Address, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
-from raftctl.cluster.sites import site_among, site_of
+from raftctl.cluster.sites import Site, site_among, site_of
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import human_bytes, listed, node_list, printable
-
-_NO_MEMBER: Final = ("no-living-cluster", "no running cluster has a member at these addresses")
 
 
 def member_rules(
@@ -43,12 +40,8 @@ def member_rules(
         join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
         emptying = Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in full))
     else:
-        keys = Advice("to restore keys into a running cluster", Command("backup restore-keys", file, all=True, dry_run=True))
-        anew = EngineCommand("new-cluster", config="node.toml", from_=file)
         first = site_among([*statuses.values()], next(iter(members), None))
-        if first.deployment.is_service:  # its user cannot read the operator's files
-            anew = anew.with_options(from_="-", confirm=names[0]).reading(str(file))
-        emptying = Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", first.fit(anew))
+        emptying = _to_restore_over_data(first, names, file)
     return [
         finding(
             "right-nodes",
@@ -74,17 +67,26 @@ def member_rules(
     ]
 
 
+def _to_restore_over_data(first: Site, cluster_names: Sequence[str], file: Path) -> Advice:
+    """Return the two ways to use a backup although the nodes have data. `first` is the site of the first member."""
+    keys = Advice("to restore keys into a running cluster", Command("backup restore-keys", file, all=True, dry_run=True))
+    anew = EngineCommand("new-cluster", config="node.toml", from_=file)
+    if first.deployment.is_service:  # its user cannot read the operator's files
+        anew = anew.with_options(from_="-", confirm=cluster_names[0]).reading(str(file))
+    return Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", first.fit(anew))
+
+
 def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: int) -> Finding:
     """Return the rule that no empty node reports too little space.
 
     The first node needs space for the backup file as well as for the restored data.
     """
-    short = [
-        f"node {node} has {human_bytes(status.free_bytes)} free"
-        for node, status in sorted(statuses.items())
-        if not status.cluster_id and status.free_bytes is not None
-        if status.free_bytes < size_bytes * (2 if node == first else 1)
-    ]
+    short = []
+    for node, status in sorted(statuses.items()):
+        is_empty = not status.cluster_id
+        needed = 2 * size_bytes if node == first else size_bytes
+        if is_empty and status.free_bytes is not None and status.free_bytes < needed:
+            short.append(f"node {node} has {human_bytes(status.free_bytes)} free")
     measured = "; ".join(short) or "every node has enough free space"
     required = f"{human_bytes(size_bytes)} free on each empty node, and twice that on node {first}"
     hint = "free space on that disk, then repeat this command"
@@ -99,9 +101,11 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
         cluster_id: The id of the new cluster; empty if there is no id yet.
         context: The context whose credentials reached the nodes in `signs`.
     """
-    rule, required = _NO_MEMBER
+    rule = "no-living-cluster"
+    required = "no running cluster has a member at these addresses"
     others = {url: one for url, one in signs.statuses.items() if one.cluster_id != cluster_id and not one.is_superseded}
-    for url, status in sorted(others.items(), key=lambda item: not item[1].leads):
+    leaders_first = sorted(others.items(), key=lambda item: not item[1].leads)
+    for url, status in leaders_first:
         for node, address in sorted(status.membership.nodes.items()):
             if not any(shares_address(address, member) for member in members.values()):
                 continue
@@ -120,4 +124,6 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
 def shares_address(one: Address, other: Address) -> bool:
     """Return whether two nodes have the same raft address, or the same management address."""
     place = host_and_port(one.management)
-    return (bool(one.raft) and one.raft == other.raft) or (place is not None and place == host_and_port(other.management))
+    same_management = place is not None and place == host_and_port(other.management)
+    same_raft = bool(one.raft) and one.raft == other.raft
+    return same_raft or same_management

@@ -70,12 +70,13 @@ def no_successor(observed: Observation) -> CtlError:
     message = "no other voter is up to take over leadership"
     if len(observed.membership.voters) > 1:
         return CtlError("refused", f"{message}: {voters_up(observed)}", hint=see("doctor"))
-    hint = TO_GROW.under("to get another voter")
-    if learners := observed.membership.learners:
+    if observed.is_etcd:
+        hint = see("status")
+    elif learners := observed.membership.learners:
         hint = Advice("to get another voter", Command("member promote", learners[0]))
-    return CtlError(
-        "refused", f"{message}: the cluster has only one voter", hint=see("status") if observed.is_etcd else hint
-    )
+    else:
+        hint = TO_GROW.under("to get another voter")
+    return CtlError("refused", f"{message}: the cluster has only one voter", hint=hint)
 
 
 def transfer_rules(observed: Observation, to: int) -> list[Finding]:
@@ -83,11 +84,8 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
 
     The leader checks again. These rules only explain a refusal in advance.
     """
-    leader = observed.leader
-    findings = [has_leader(observed)]
-    voters = observed.membership.voters
-    findings.append(_target_voter(observed, to))
-    if leader is None or leader.node_id == to or to not in voters:
+    findings = [has_leader(observed), _target_voter(observed, to)]
+    if observed.leader is None or observed.leads(to) or to not in observed.membership.voters:
         return findings
     reached = _target_reachable(observed, to)
     findings.append(reached)
@@ -102,11 +100,12 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
 
 def _target_voter(observed: Observation, node: int) -> Finding:
     voters = observed.membership.voters
-    hint = Advice()
-    if node not in voters:
-        hint = _for_non_member(observed, node) if voters else see("doctor")
     if node in observed.membership.learners:
         hint = Advice("a learner cannot lead", Command("member promote", node))
+    elif node in voters:
+        hint = Advice()
+    else:
+        hint = _for_non_member(observed, node) if voters else see("doctor")
     measured = are("voter", voters) if voters else "no node that answers knows the voters"
     return finding("target-voter", node in voters, measured, f"node {node} is a voter", hint=hint)
 
@@ -163,12 +162,15 @@ def elect_rules(observed: Observation, node: int, *, waits: bool = False) -> lis
     status = observed.status(node)
     findings = [_target_voter(observed, node)]
     if status is not None and not waits:
-        until = f"recovering up to {status.recovering.until}" if status.recovering is not None else "not recovering"
-        hint = "" if status.recovering is None else see("doctor")
-        findings.append(
-            finding("target-whole", status.recovering is None, f"node {node}: {until}", "not recovering", hint=hint)
-        )
+        findings.append(_not_recovering(status))
     return findings + quorum_warning(observed)
+
+
+def _not_recovering(status: NodeStatus) -> Finding:
+    if status.recovering is None:
+        return finding("target-whole", True, f"node {status.node_id}: not recovering", "not recovering")
+    measured = f"node {status.node_id}: recovering up to {status.recovering.until}"
+    return finding("target-whole", False, measured, "not recovering", hint=see("doctor"))
 
 
 def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
@@ -207,7 +209,9 @@ def why_catching_up(observed: Observation, node: int) -> str:
         return ""
     if target.state == Flow.SNAPSHOT:
         return f"node {node} is {target.condition}"
-    return observed.why_behind(node, LAG_MAX) or (f"node {node} {absence}" if absence else "")
+    if behind := observed.why_behind(node, LAG_MAX):
+        return behind
+    return f"node {node} {absence}" if absence else ""
 
 
 def how_to_elect(observed: Observation, node: int) -> Advice:
@@ -241,9 +245,10 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
         return [finding("target-runs", False, measured, "a running engine", hint=see("doctor"))]
     if not status.is_started:
         return [_lacks_data(observed, status)]
-    followers = [one for one in observed.statuses if leader is not None and one.leader == leader.node_id]
-    has_quorum = len({one.node_id for one in followers} & {*observed.membership.voters}) >= observed.quorum.needed
-    if not pre_vote or leader is None or leader.node_id == node or not has_quorum:
+    if not pre_vote or leader is None or leader.node_id == node:
+        return []
+    followers = {one.node_id for one in observed.statuses if one.leader == leader.node_id}
+    if len(followers & {*observed.membership.voters}) < observed.quorum.needed:
         return []
     measured = f"a quorum follows node {leader.node_id}, and would refuse the pre-vote"
     return [finding("can-win", False, measured, "no working leader", hint=how_to_elect(observed, node))]
@@ -319,30 +324,30 @@ def purge_rules(
     observed: Observation, status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False
 ) -> list[Finding]:
     """Return the rules that check whether a snapshot covers the entries to delete."""
+    node = status.node_id
     end = index_of(status.snapshot)
     purged = index_of(status.purged)
+    applied = index_of(status.applied)
     if upto <= purged:
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
     runs = not status.stopped and status.fatal is None
-    take = Command("trigger snapshot", all=everywhere, node=None if everywhere else status.node_id)
-    hint = (
-        Advice("add --snapshot, or first run", take) if runs else Advice("the node's engine is not running", see("doctor"))
-    )
-    measured = f"the snapshot of node {status.node_id} ends at {end}" if end else f"node {status.node_id} has no snapshot"
-    if runs and not end and not index_of(status.applied):
+    if runs and not end and not applied:
         measured, hint = without_data(observed, status)
         return [finding("snapshot-covers", False, measured, "a snapshot", hint=hint)]
-    if strict:
-        applied = index_of(status.applied)
-        if upto > applied:
-            hint = Advice(
-                f"node {status.node_id} has applied only {applied} entries, so no snapshot can cover more; leave out --strict"
-            )
-        elif end > purged and runs:
-            hint = Advice(hint, f"without --strict, the log is purged up to entry {end}")
-        needs = f"a snapshot up to {upto} (--strict)"
-        return [finding("snapshot-covers", upto <= end, measured, needs, hint=hint)]
-    return [finding("snapshot-covers", end > 0, measured, "a snapshot", hint=hint)]
+
+    measured = f"the snapshot of node {node} ends at {end}" if end else f"node {node} has no snapshot"
+    if runs:
+        take = Command("trigger snapshot", all=everywhere, node=None if everywhere else node)
+        hint = Advice("add --snapshot, or first run", take)
+    else:
+        hint = Advice("the node's engine is not running", see("doctor"))
+    if not strict:
+        return [finding("snapshot-covers", end > 0, measured, "a snapshot", hint=hint)]
+    if upto > applied:
+        hint = Advice(f"node {node} has applied only {applied} entries, so no snapshot can cover more; leave out --strict")
+    elif end > purged and runs:
+        hint = Advice(hint, f"without --strict, the log is purged up to entry {end}")
+    return [finding("snapshot-covers", upto <= end, measured, f"a snapshot up to {upto} (--strict)", hint=hint)]
 
 
 def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding]:
@@ -351,21 +356,25 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
     members = observed.membership.members
     findings.append(finding("target-member", to in members, are("member", members), f"node {to} is a member"))
     if observed.leader is not None:
-        leads = observed.leader.node_id == to
-        measured = f"node {observed.leader.node_id} leads"
-        hint = (
-            Advice("first", Command("trigger transfer-leader")) if observed.up_without(to) else no_successor(observed).hint
-        )
-        findings.append(
-            finding("target-not-leader", not leads, measured, f"node {to} does not lead", hint=hint if leads else "")
-        )
-    if allow and observed.is_up(to) and not observed.leads(to):
+        findings.append(_target_not_leader(observed, to))
+    if not allow:
+        return findings
+    if observed.is_up(to) and not observed.leads(to):
         measured = f"node {to} is running, so the permission ends when it acknowledges the next write; stop the node first"
         findings.append(warning("target-stopped", measured, f"node {to} is stopped"))
     alone = no_other_recovering(observed, to)
-    if allow and alone.verdict.refuses:
+    if alone.verdict.refuses:
         findings.append(alone.as_warning())
-    return [*findings, *_quorum_without(observed, to), _few_reverts(observed, to)] if allow else findings
+    return [*findings, *_quorum_without(observed, to), _few_reverts(observed, to)]
+
+
+def _target_not_leader(observed: Observation, to: int) -> Finding:
+    measured = f"node {observed.leader_id} leads"
+    required = f"node {to} does not lead"
+    if not observed.leads(to):
+        return finding("target-not-leader", True, measured, required)
+    hint = Advice("first", Command("trigger transfer-leader")) if observed.up_without(to) else no_successor(observed).hint
+    return finding("target-not-leader", False, measured, required, hint=hint)
 
 
 def _quorum_without(observed: Observation, to: int) -> list[Finding]:
@@ -381,8 +390,10 @@ def _quorum_without(observed: Observation, to: int) -> list[Finding]:
 def _few_reverts(observed: Observation, to: int) -> Finding:
     """Check that a further permission leaves a quorum of voters that have none. A first permission always passes."""
     voters = observed.membership.voters
-    others = [node for node in voters if node != to and (one := observed.replication(node)) and one.revert_armed]
-    holds = not others or to not in voters or len(voters) - len(others) - 1 >= majority(len(voters))
+    permitted = {node for node, target in observed.targets.items() if target.revert_armed}
+    others = [node for node in voters if node != to and node in permitted]
+    without_permission = len(voters) - len(others) - 1
+    holds = not others or to not in voters or without_permission >= majority(len(voters))
     measured = f"other voters that may rejoin with less data: {listed(others) if others else 'none'}"
     revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others]
     hint = Advice("wait until they are back, or revoke their permission", *revoke)
