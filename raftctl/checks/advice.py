@@ -35,16 +35,20 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
     advice = with_recovery_in_pods(Advice(hint)) if observed.is_in_pods else Advice(hint)
     steps: list[Step] = []
     for at, (text, command) in enumerate(advice.steps):
+        if command is None:
+            steps.append(Step(text))
+            continue
         is_prepared = any(earlier.command is None for earlier in steps)
-        failed = _refusing(observed, command, run, is_prepared=is_prepared) if command is not None else []
-        if command is None or not failed:
-            steps.append(Step(text, command))
-        elif blocking := [one for one in failed if not one.overridable or one.rule == "no-lock"]:
-            # A failed `no-lock` may mean that a run is in progress.
+        failed = _refusing(observed, command, run, is_prepared=is_prepared)
+        # `no-lock` can be overridden, but its failure may mean that a run is in progress.
+        blocking = [one for one in failed if not one.overridable or one.rule == "no-lock"]
+        if blocking:
             rest = Advice(*advice.steps[at + 1 :]).with_commands(Command.by_hand)
             return Advice(*steps, Step(text, command.by_hand()), f"{NOT_YET}: {blocking[0].measured}", rest)
-        else:
+        if failed:
             steps.append(Step(text, command.by_hand().with_options(override=[one.rule for one in failed])))
+        else:
+            steps.append(Step(text, command))
     return Advice(*steps)
 
 
@@ -59,20 +63,30 @@ def _refusing(observed: Observation, command: Command, run: RunSummary | None, *
         return []
     if Needs.LOCK in row.needs and run is not None and run.running:
         return [finding("no-lock", False, run.text, "no other runbook is running")]
-    found = [has_leader(observed)] if Needs.LEADER in row.needs else []
+    found: list[Finding] = []
+    if Needs.LEADER in row.needs:
+        found.append(has_leader(observed))
     if Needs.SETTLED in row.needs and not observed.is_etcd:
         found.append(config_settled(observed, None))
     if Needs.QUORUM in row.needs and not (observed.is_etcd or is_prepared):
         found.append(voters_have_quorum(observed, observed.membership.voters))
     if Needs.DEFRAGMENT in row.needs:
         found += defragment_rules(observed)
-    if Needs.REJOIN in row.needs and command.arguments and isinstance(node := command.arguments[0], int):
-        status = observed.status(node)
-        later = observed.without(node) if is_prepared and not observed.leads(node) else observed
-        if observed.is_etcd:
-            found += rebuild_rules(later, node, {}, None)
-        elif status is None or status.directory_gone or has_lost_vote(observed, node) or command.options.get("blank"):
-            found += blank_rules(later, node, None, starts=False)
-        else:
-            found += rejoin_rules(later, node, None)
+    if Needs.REJOIN in row.needs:
+        found += _rules_of_rejoin(observed, command, is_prepared=is_prepared)
     return [one for one in found if one.verdict.refuses and one.rule not in _OF_THE_NODE]
+
+
+def _rules_of_rejoin(observed: Observation, command: Command, *, is_prepared: bool) -> list[Finding]:
+    """Return the rules of the procedure that the command would choose for its node."""
+    node = next(iter(command.arguments), None)
+    if not isinstance(node, int):  # the reader has to fill it in
+        return []
+    by_then = observed.without(node) if is_prepared and not observed.leads(node) else observed
+    if observed.is_etcd:
+        return rebuild_rules(by_then, node, {}, None)
+    status = observed.status(node)
+    keeps_vote = status is not None and not status.directory_gone and not has_lost_vote(observed, node)
+    if keeps_vote and not command.options.get("blank"):
+        return rejoin_rules(by_then, node, None)
+    return blank_rules(by_then, node, None, starts=False)

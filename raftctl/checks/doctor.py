@@ -47,7 +47,24 @@ class Report(msgspec.Struct, frozen=True):
 
 def examine(facts: DoctorInput) -> Report:
     """Check every rule; the worst findings come first."""
-    rules: Mapping[str, Rule] = {
+    rules = etcd_rules.RULES if facts.now.is_etcd else _engine_rules()
+    found = [
+        msgspec.structs.replace(one, rule=name, fix=workable(facts.now, one.fix, facts.run))
+        for name, rule in rules.items()
+        for one in rule(facts)
+    ]
+    found = with_run(facts, found)
+    if _is_given_up(facts):
+        found = [one for one in found if one.rule == "alarms"]
+    if facts.half_restored is not None and not facts.now.statuses:
+        without_fix = [msgspec.structs.replace(one, fix="") for one in found if one.about != facts.half_restored]
+        found = [_half_restored(facts, facts.half_restored), *without_fix]
+    order = list(Severity)
+    return Report(list(rules), sorted(found, key=lambda one: -order.index(one.severity)))
+
+
+def _engine_rules() -> Mapping[str, Rule]:
+    return {
         **doctor_cluster_rules.RULES,
         **doctor_tls_rules.RULES,
         **doctor_settings_rules.RULES,
@@ -55,18 +72,6 @@ def examine(facts: DoctorInput) -> Report:
         **doctor_speed_rules.RULES,
         **doctor_machine_rules.RULES,
     }
-    if facts.now.is_etcd:
-        rules = etcd_rules.RULES
-    found = [msgspec.structs.replace(one, rule=name) for name, rule in rules.items() for one in rule(facts)]
-    found = with_run(facts, [msgspec.structs.replace(one, fix=workable(facts.now, one.fix, facts.run)) for one in found])
-    if _is_given_up(facts):
-        found = [one for one in found if one.rule == "alarms"]
-    if facts.half_restored is not None and not facts.now.statuses:
-        found = [_half_restored(facts, facts.half_restored)] + [
-            msgspec.structs.replace(one, fix="") for one in found if one.about != facts.half_restored
-        ]
-    order = list(Severity)
-    return Report(list(rules), sorted(found, key=lambda one: -order.index(one.severity)))
 
 
 def _half_restored(facts: DoctorInput, run: str) -> Diagnosis:
@@ -99,8 +104,9 @@ def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
         codes = {node.error.code for node in facts.now.nodes if node.error is not None}
         return ExitCode.AUTH if codes & {"unauthorized", "forbidden"} else ExitCode.UNREACHABLE
     quorum = facts.now.quorum
-    is_known = not quorum.unknown
-    is_stopped = quorum.is_lost or facts.now.has_stalled_leader
-    if is_stopped or (is_known and (not quorum.takes_writes or facts.now.leader is None)):
+    if quorum.is_lost or facts.now.has_stalled_leader:
+        return ExitCode.NO_QUORUM
+    were_all_polled = not quorum.unknown
+    if were_all_polled and (not quorum.takes_writes or facts.now.leader is None):
         return ExitCode.NO_QUORUM
     return ExitCode.DEGRADED if report.worst in {Severity.WARN, Severity.BAD} else ExitCode.DONE

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from raft_engine.common.hosts import is_loopback
@@ -32,42 +32,60 @@ from raftctl.text import by_count, counted, human_ms, listed, node_list
 
 def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
-    if observed.leader is not None or not observed.statuses or observed.quorum.unknown or observed.doubt_of_lost_quorum:
+    if observed.leader is not None or not observed.statuses:
         return
-    moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
-    able = _winners(observed, [])
-    sure = [node for node in able if node in _winners(observed, [other for other in moved if other != node])]
-    leaderless = f"there is no leader (latest term {observed.term})"
+    if observed.quorum.unknown or observed.doubt_of_lost_quorum:
+        return  # there may be a leader that raftctl has not seen
     if not observed.membership.configs:
-        if observed.has_other_cluster:
-            return  # `one-cluster` says what to do
-        if not observed.is_uninitialised and facts.living_cluster is None:
-            evidence = f"{leaderless}, and no node that answers knows the members"
-            yield Diagnosis(Severity.BAD, evidence, "see the findings about the nodes")
-            return
-        wrong = [node.error.hint.under(node.management) for node in observed.nodes if node.is_misplaced and node.error]
-        living = facts.living_cluster
-        evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
-        yield Diagnosis(Severity.BAD, evidence, Advice(*wrong, Advice(to_begin(facts)).under("then" if wrong else "")))
+        if not observed.has_other_cluster:  # otherwise `one-cluster` says what to do
+            yield _without_members(facts)
     elif doubt := observed.doubt_of_lost_leader:
         yield Diagnosis(Severity.WARN, doubt, FOR_SILENT_LEADER)
-    elif sure:
-        evidence = f"{leaderless}; {node_list(sure)} could win an election"
-        yield Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure[0]))
-    elif able:
-        whose = by_count(len(able), "its", "their")
-        evidence = f"{leaderless}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
-        status = observed.status(moved[0])
-        back = "restore the old value of [listen] raft on these nodes, and restart their processes"
-        fix = Advice(back, to_move(observed, status).under("if they moved permanently") if status else "")
-        yield Diagnosis(Severity.BAD, evidence, fix)
     else:
-        evidence = f"{leaderless}, and no node could win an election"
+        yield _without_leader(observed)
+
+
+def _without_members(facts: DoctorInput) -> Diagnosis:
+    """Return the finding for nodes of which none knows a membership."""
+    observed = facts.now
+    living = facts.living_cluster
+    if not observed.is_uninitialised and living is None:
+        evidence = f"{_leaderless(observed)}, and no node that answers knows the members"
+        return Diagnosis(Severity.BAD, evidence, "see the findings about the nodes")
+    evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
+    fix = Advice(to_begin(facts))
+    corrections = [node.error.hint.under(node.management) for node in observed.nodes if node.is_misplaced and node.error]
+    if corrections:
+        fix = Advice(*corrections, fix.under("then"))
+    return Diagnosis(Severity.BAD, evidence, fix)
+
+
+def _without_leader(observed: Observation) -> Diagnosis:
+    """Return the finding for a cluster that has no leader, with the voters that could become one."""
+    leaderless = _leaderless(observed)
+    able = _winners(observed, without=[])
+    if not able:
         fix = to_restore_quorum(observed) or Advice("no voter is allowed to start an election now", see("status"))
-        yield Diagnosis(Severity.BAD, evidence, fix)
+        return Diagnosis(Severity.BAD, f"{leaderless}, and no node could win an election", fix)
+    # A voter that has moved can still ask for votes, but requests for its own vote go to its old address.
+    moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
+    sure = [node for node in able if node in _winners(observed, without={*moved} - {node})]
+    if sure:
+        evidence = f"{leaderless}; {node_list(sure)} could win an election"
+        return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure[0]))
+    whose = by_count(len(able), "its", "their")
+    evidence = f"{leaderless}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
+    fix = Advice("restore the old value of [listen] raft on these nodes, and restart their processes")
+    if status := observed.status(moved[0]):
+        fix = Advice(fix, to_move(observed, status).under("if they moved permanently"))
+    return Diagnosis(Severity.BAD, evidence, fix)
 
 
-def _winners(observed: Observation, without: Sequence[int]) -> list[int]:
+def _leaderless(observed: Observation) -> str:
+    return f"there is no leader (latest term {observed.term})"
+
+
+def _winners(observed: Observation, *, without: Collection[int]) -> list[int]:
     return [candidate.node for candidate in quorum.candidates(observed, without=without) if candidate.can_win]
 
 
@@ -126,8 +144,12 @@ def _bring_back(observed: Observation) -> str:
     wrong = [node for node in observed.absences if observed.is_misplaced(node)]
     silent = [node for node, why in observed.absences.items() if why is Absence.SILENT and node not in wrong]
     others = [node for node in observed.absences if observed.status(node) is not None or node in wrong]
-    parts = [f"bring back {node_list(silent)}"] if silent else []
-    return "; ".join([*parts, f"see the findings about {node_list(others)}"] if others else parts)
+    parts = []
+    if silent:
+        parts.append(f"bring back {node_list(silent)}")
+    if others:
+        parts.append(f"see the findings about {node_list(others)}")
+    return "; ".join(parts)
 
 
 def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -176,8 +198,9 @@ def _misplaced(facts: DoctorInput, *codes: str) -> Iterator[Diagnosis]:
 def _non_members(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from still_serving(facts)
     for status in facts.now.statuses:
-        known = facts.now.membership.configs and facts.now.role(status.node_id) == Role.NONE
-        if known and status.is_started and not status.stopped and status.node_id not in facts.leftovers.nodes:
+        is_outside = bool(facts.now.membership.configs) and facts.now.role(status.node_id) == Role.NONE
+        is_running = status.is_started and not status.stopped
+        if is_outside and is_running and status.node_id not in facts.leftovers.nodes:
             evidence = "is running, but is not a member of the cluster"
             stop = f"remove its pod and its volume ({pods.REMOVE})" if facts.now.is_in_pods else "stop its process"
             fix = Advice(stop, to_add_again(status))
@@ -200,25 +223,35 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     if not facts.now.membership.nodes:
         return
-    members = {host_and_port(address.management): node for node, address in facts.now.membership.nodes.items()}
-    named = {host_and_port(endpoint) for endpoint in facts.endpoints}
-    reached = {
-        status.node_id for node in facts.now.nodes if (status := node.status) and host_and_port(node.management) in named
-    }
-    missing = [node for place, node in members.items() if place not in named and node not in reached]
-    missing = [] if facts.now.is_etcd else missing  # on etcd, the context remembers its members
     retired = [node.management for node in facts.now.nodes if is_retired(facts.now, node)]
     if facts.context is None or facts.are_endpoints_typed:
         if retired:
             evidence = f"{listed(retired)} {_no_longer_members(retired)}"
             yield Diagnosis(Severity.INFO, evidence, Advice("pass the addresses of the current members", see("nodes")))
-    elif missing or retired:
-        parts = [f"lacks the address of {node_list(sorted(missing))}"] if missing else []
-        if missing and named.isdisjoint(members):  # a load balancer may choose which members are reached
-            parts = ["has no direct address of any member"]
-        parts += [f"still lists {listed(retired)}, which {_no_longer_members(retired)}"] if retired else []
-        evidence = f"context {facts.context} {' and '.join(parts)}"
+        return
+    faults = []
+    if lack := _lack_of_addresses(facts):
+        faults.append(lack)
+    if retired:
+        faults.append(f"still lists {listed(retired)}, which {_no_longer_members(retired)}")
+    if faults:
+        evidence = f"context {facts.context} {' and '.join(faults)}"
         yield Diagnosis(Severity.INFO, evidence, Command("context refresh", c=facts.context))
+
+
+def _lack_of_addresses(facts: DoctorInput) -> str:
+    """Return which members the endpoints do not lead to, as the text that follows the context's name, or ""."""
+    if facts.now.is_etcd:  # the context remembers its members
+        return ""
+    members = {host_and_port(address.management): node for node, address in facts.now.membership.nodes.items()}
+    named = {host_and_port(endpoint) for endpoint in facts.endpoints}
+    reached = {node.status.node_id for node in facts.now.nodes if node.status and host_and_port(node.management) in named}
+    missing = [node for place, node in members.items() if place not in named and node not in reached]
+    if not missing:
+        return ""
+    if named.isdisjoint(members):  # a load balancer may choose which members are reached
+        return "has no direct address of any member"
+    return f"lacks the address of {node_list(sorted(missing))}"
 
 
 def _no_longer_members(urls: Sequence[str]) -> str:
@@ -249,7 +282,8 @@ def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Compare each node's clock with this machine's. If all differ by the same amount, this machine's clock is wrong."""
     skews = {node: clock.skew_s for node, clock in facts.clocks.items()}
     off = {node: skew for node, skew in skews.items() if abs(skew) > CLOCK_SKEW_S_MAX}
-    if off and len(off) == len(facts.clocks) > 1 and max(off.values()) - min(off.values()) <= CLOCK_SKEW_S_MAX:
+    are_all_off = len(skews) > 1 and len(off) == len(skews)
+    if are_all_off and max(off.values()) - min(off.values()) <= CLOCK_SKEW_S_MAX:
         way = "behind" if min(off.values()) > 0 else "ahead of"
         evidence = f"the clock of this machine is at least {min(map(abs, off.values())):.0f} s {way} all nodes"
         yield Diagnosis(Severity.WARN, evidence, "synchronise the clock of this machine (NTP)")

@@ -31,7 +31,7 @@ from raftctl.checks.recovery_advice import (
 )
 from raftctl.cluster import pods
 from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
-from raftctl.cluster.observation import Absence, NodeReport
+from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.sites import site_among, site_of
 from raftctl.cluster.states import Flow, Role
 from raftctl.config.endpoint_url import ENDPOINT_HINT
@@ -55,26 +55,25 @@ _FOR_ERROR: Final[Mapping[str, Hint]] = {
     "forbidden": "use a token or certificate with a higher role: --token-file FILE, or --cert FILE --key FILE",
     "not_an_endpoint": Advice("correct the endpoint", Command("context show")),
 }
+_GENERAL_HINTS: Final = (Advice(), Advice(IS_IT_THERE), Advice(ENDPOINT_HINT))
+"""The hints of errors that say nothing about why a node is silent."""
 
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is None or node.is_misplaced or is_retired(facts.now, node):
             continue
-        who = "" if node.node_id is not None else f"{node.management}: "
+        evidence = node.error.detail if node.node_id is not None else f"{node.management}: {node.error.detail}"
         if node.is_unknown:
-            fix: Hint = "use a longer --timeout"
-            yield Diagnosis(Severity.WARN, f"{who}{node.error.detail}", fix, node=node.node_id)
-            continue
-        fix = _FOR_ERROR.get(node.error.code, "")
-        if not fix and node.error.hint not in map(Advice, ("", IS_IT_THERE, ENDPOINT_HINT)):
-            fix = node.error.hint  # the error has a specific hint, for example if the node answers, but not over TLS
-        evidence = f"{who}{node.error.detail}"
-        if fix:
-            yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)
-            continue
-        likely, others = _to_reach(facts, node)
-        yield Diagnosis(Severity.BAD, evidence, Advice(likely, others), node=node.node_id, likely_steps=len(likely.steps))
+            yield Diagnosis(Severity.WARN, evidence, "use a longer --timeout", node=node.node_id)
+        elif node.error.code in _FOR_ERROR:
+            yield Diagnosis(Severity.BAD, evidence, _FOR_ERROR[node.error.code], node=node.node_id)
+        elif node.error.hint not in _GENERAL_HINTS:  # for example, the node answers, but not over TLS
+            yield Diagnosis(Severity.BAD, evidence, node.error.hint, node=node.node_id)
+        else:
+            likely, others = _to_reach(facts, node)
+            fix = Advice(likely, others)
+            yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id, likely_steps=len(likely.steps))
 
 
 def _to_reach(facts: DoctorInput, node: NodeReport) -> tuple[Advice, Advice]:
@@ -113,8 +112,9 @@ def _if_moved(facts: DoctorInput, node: NodeReport) -> Advice:
     The command has `-c`, because `-e` alone would drop the context's certificates and token.
     """
     others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
-    port = found[0] if (found := re.search(r":\d+$", node.management)) else ""  # a URL without a port means 80 or 443
-    new = Placeholder(f"{'https' if node.management.startswith('https:') else 'http'}://ITS-ADDRESS{port}")
+    scheme = "https" if node.management.startswith("https:") else "http"
+    port = re.search(r":\d+$", node.management)  # a URL without a port means 80 or 443
+    new = Placeholder(f"{scheme}://ITS-ADDRESS{port[0] if port else ''}")
     ask_there = Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]})
     return Advice("if it has moved", ask_there) if others else Advice()
 
@@ -176,20 +176,7 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
         is_cut_off = facts.has_two_polls and all(poll.absence(node) is Absence.UNREACHED for poll in polls)
         moved = observed.moved_from(node) is not None
         if leader is not None and is_cut_off:
-            evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {known.raft}"
-            fix: Hint = _to_check_link(facts, [leader.node_id], known.raft)
-            if why := leader.tls.failures.get(node) if leader.tls is not None else None:
-                evidence += f": {why.detail}"
-                fix = _after_failure(facts, node, why)
-            if moved:
-                evidence += f"; the node advertises {status.advertised.raft}"
-                fix = _move_back(facts, known, status)
-            elif (old := status.membership.nodes.get(leader.node_id)) and observed.listens_elsewhere(
-                leader.node_id, old.raft
-            ):
-                evidence += f"; the node accepts the leader only after reaching it at its old address, {old.raft}"
-                fix = to_tell(facts.now, node, leader) if observed.moved_from(leader.node_id) is None else fix
-            yield Diagnosis(Severity.BAD, evidence, fix, node=node)
+            yield _cut_off(facts, leader, status, known)
         elif moved and (leader is None or leader.node_id == node):
             evidence = f"its peers use the address {known.raft}, but it advertises {status.advertised.raft}"
             severity = Severity.WARN if leader is None else Severity.INFO
@@ -199,6 +186,30 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
             fix = Command("member set-address", f"{node}={known.raft},{status.advertised.management}")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
     yield from peer_links(facts)
+
+
+def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, known: Address) -> Diagnosis:
+    """Return the finding about a node that the leader cannot reach at `known`.
+
+    The evidence names every cause that was found, and the fix is for the last of them.
+    """
+    observed = facts.now
+    node = status.node_id
+    evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {known.raft}"
+    fix: Hint = _to_check_link(facts, [leader.node_id], known.raft)
+    if leader.tls is not None and node in leader.tls.failures:
+        failure = leader.tls.failures[node]
+        evidence += f": {failure.detail}"
+        fix = _after_failure(facts, node, failure)
+    of_leader = status.membership.nodes.get(leader.node_id)
+    if observed.moved_from(node) is not None:
+        evidence += f"; the node advertises {status.advertised.raft}"
+        fix = _move_back(facts, known, status)
+    elif of_leader is not None and observed.listens_elsewhere(leader.node_id, of_leader.raft):
+        evidence += f"; the node accepts the leader only after reaching it at its old address, {of_leader.raft}"
+        if observed.moved_from(leader.node_id) is None:
+            fix = to_tell(observed, node, leader)
+    return Diagnosis(Severity.BAD, evidence, fix, node=node)
 
 
 def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -245,16 +256,9 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
     leader = facts.now.leader
     stalled = [node for node, why in facts.now.absences.items() if why is Absence.STALLED]
     for node in stalled:
-        fix = Advice("check its disk and its network", "if it is catching up", _WAIT)
-        if (flow := facts.now.replication(node)) and flow.state == Flow.SNAPSHOT:
-            fix = Advice(
-                "wait until it has its snapshot", _WAIT, "if the transfer stands still, check its disk and its network"
-            )
-        if facts.now.leads(node):
-            hand_over = Advice("to let another voter answer writes", Command("trigger transfer-leader"))
-            fix = Advice("check its disk and its state machine", hand_over if facts.now.quorum.reached else "")
-        if not (facts.now.leads(node) and leader and leader.out_of_service):  # otherwise its alarm has the fix
-            yield Diagnosis(Severity.BAD, facts.now.stall(node), fix, node=node)
+        if leader is not None and leader.node_id == node and leader.out_of_service:
+            continue  # its alarm has the fix
+        yield Diagnosis(Severity.BAD, facts.now.stall(node), _for_stall(facts.now, node), node=node)
     for node, target in facts.now.targets.items():
         if facts.now.is_misplaced(node):
             continue
@@ -269,8 +273,20 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
             silent_ms = target.last_ack_ms_ago
             heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
             fix = Advice("check its disk and its network", "it gets a snapshot if the leader no longer has the entries")
-            evidence = f"is {target.behind}{f' (limit {LAG_MAX})' if target.is_measured else ''}, {heard}"
-            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
+            limit = f" (limit {LAG_MAX})" if target.is_measured else ""
+            yield Diagnosis(Severity.WARN, f"is {target.behind}{limit}, {heard}", fix, node=node)
+
+
+def _for_stall(observed: Observation, node: int) -> Advice:
+    if observed.leads(node):
+        hand_over = Advice("to let another voter answer writes", Command("trigger transfer-leader"))
+        return Advice("check its disk and its state machine", hand_over if observed.quorum.reached else "")
+    target = observed.replication(node)
+    if target is not None and target.state == Flow.SNAPSHOT:
+        return Advice(
+            "wait until it has its snapshot", _WAIT, "if the transfer stands still, check its disk and its network"
+        )
+    return Advice("check its disk and its network", "if it is catching up", _WAIT)
 
 
 def _needs_snapshot(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -340,9 +356,7 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
-        config = status.runtime_config
-        names = ("tick", "heartbeat", "elect", "pre_vote")
-        off = [f"enable_{name}" for name in names if not getattr(config, f"enable_{name}")]
+        off = [f"enable_{name}" for name in status.runtime_config.switched_off]
         if off == ["enable_elect"] and any(other != status.node_id for other in _campaigning(facts)):
             evidence = "is drained, and will not start an election until it restarts"
             fix = Advice("when the maintenance is over", Command("drain", status.node_id, undo=True))
@@ -371,7 +385,9 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.free_bytes is None:
             continue
-        needed = (0 if status.snapshot_is_point else status.data_bytes or 0) + SPACE_RESERVE_BYTES
+        needed = SPACE_RESERVE_BYTES
+        if not status.snapshot_is_point:
+            needed += status.data_bytes or 0
         if status.free_bytes < needed:
             user = "its log" if status.snapshot_is_point else "a snapshot"
             evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {user} needs {human_bytes(needed)}"
@@ -402,29 +418,30 @@ def _free_space_hint(status: NodeStatus) -> Hint:
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report the alarms of the nodes.
-
-    Alarms are skipped if another rule reports them: `engine`, `life`, `strangers`, `one-cluster`, `one-node-per-id` or
-    a rule about TLS.
-    """
     for status in facts.now.statuses:
         for alarm in status.alarms:
-            if alarm.code in _OF_CERTIFICATES and status.tls is not None:
-                continue
-            if alarm.code == "engine_failed" and alarm.detail == status.fatal:
-                continue
-            if alarm.code == "removed" and (
-                facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
-            ):
-                continue
-            if alarm.code in _OF_INCARNATION and (
-                _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or 0)
-            ):
+            if _has_other_rule(facts, status, alarm):
                 continue
             evidence = f"{alarm.code}: {alarm.detail}"
             severity = Severity.INFO if alarm.code in ACCEPTED_ALARMS else Severity.BAD
             node = alarm.node or status.node_id
             yield Diagnosis(severity, evidence, _for_alarm(facts, node, alarm), node=node, about=alarm.code)
+
+
+def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> bool:
+    """Return whether another rule reports the cause of a node's alarm.
+
+    These rules are `engine`, `life`, `strangers`, `one-cluster`, `one-node-per-id` and the rules about TLS.
+    """
+    if alarm.code in _OF_CERTIFICATES:
+        return status.tls is not None
+    if alarm.code == "engine_failed":
+        return alarm.detail == status.fatal
+    if alarm.code == "removed":
+        return facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
+    if alarm.code in _OF_INCARNATION:
+        return _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or 0)
+    return False
 
 
 def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
@@ -433,24 +450,38 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     A command from a node's hint is automatic only if it equals the rebuild that raftctl itself would advise.
     """
     status = facts.now.status(node)
-    has_lost_entries = alarm.code in {"older_copy", "node_reverted"}
-    if has_lost_entries and status and must_retire(facts.now, status) and has_quorum_without(facts.now, node):
+    if status is None:
+        return _with_automatic_rebuild(alarm.advice, node, alarm)
+    can_be_admitted = has_quorum_without(facts.now, node)
+    if alarm.code in {"older_copy", "node_reverted"} and must_retire(facts.now, status) and can_be_admitted:
         return for_older_copy(facts.now, node)
-    if alarm.code == "cannot_start" and status and len(facts.now.nodes) == 1:  # no node is known to rebuild it from
-        inspect = site_of(status).fit(EngineCommand("inspect", config="node.toml"))
+    site = site_of(status)
+    if alarm.code == "cannot_start" and len(facts.now.nodes) == 1:  # no node is known to rebuild it from
+        inspect = site.fit(EngineCommand("inspect", config="node.toml"))
         others = Advice("if the cluster has other members, ask one of them", Command("doctor", e=URL))
         return Advice("to save its data, stop its process and follow the steps of", inspect, others)
-    rebuild = Command("rejoin-node", node)
     advice = alarm.advice
-    # Only the hint for a damaged vote offers a recovery. A person must empty that node's directory first.
-    has_vote = all(command.path != "recover plan" for command in advice.commands)
-    if status is not None and (site := site_of(status)).pod:
-        if alarm.code == "cannot_start" and not has_vote and has_quorum_without(facts.now, node):
-            return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", rebuild)
+    if site.pod:
+        if _has_damaged_vote(alarm) and can_be_admitted:
+            return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
         advice = advice.with_commands(lambda command: site.fit(command) if isinstance(command, EngineCommand) else command)
-    if alarm.code in {"state_damaged", "state_unreadable"} or (alarm.code == "cannot_start" and has_vote):
-        return advice.with_commands(lambda command: rebuild.automatic() if command == rebuild else command)
-    return advice
+    return _with_automatic_rebuild(advice, node, alarm)
+
+
+def _with_automatic_rebuild(advice: Advice, node: int, alarm: Alarm) -> Advice:
+    """Return the advice, in which `doctor --fix` may run `rejoin-node` if the alarm reports damaged data.
+
+    If the vote is damaged, a person must empty the node's directory first.
+    """
+    if alarm.code not in {"state_damaged", "state_unreadable", "cannot_start"} or _has_damaged_vote(alarm):
+        return advice
+    rebuild = Command("rejoin-node", node)
+    return advice.with_commands(lambda command: rebuild.automatic() if command == rebuild else command)
+
+
+def _has_damaged_vote(alarm: Alarm) -> bool:
+    """Return whether a node cannot start because its vote is damaged. Only then does its hint offer a recovery."""
+    return alarm.code == "cannot_start" and any(command.path == "recover plan" for command in alarm.advice.commands)
 
 
 RULES: Final[Mapping[str, Rule]] = {

@@ -7,7 +7,7 @@ difference is only `info`. Host names are not compared, because one machine may 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from raft_engine.common.deployment import SHIPPED
@@ -29,31 +29,43 @@ their own.
 
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report nodes whose clients differ from those of other nodes, or from those in the admin's tokens file."""
     known = _known(facts)
     everyone = {client for one in known.values() for client in one.clients}
-    others = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
+    outdated = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
     lacking: dict[tuple[str, ...], list[int]] = {}
     for node, own in known.items():
-        if others and own.clients and facts.has_tokens_file.get(node):
-            continue  # the node has the admin's tokens file, so any client that the node lacks was revoked
-        names = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
-        if names and own.clients:
-            lacking.setdefault(names, []).append(node)
-        elif names:
+        missing = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
+        if not missing:
+            continue
+        if not own.clients:
             evidence = "accepts every client without a token, but other nodes require one"
             fix = Advice(_copy(facts, [node]), "set security.tokens in its node.toml")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
-    for names, nodes in lacking.items():
-        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(names)}, but other nodes do"
-        yield Diagnosis(Severity.WARN, evidence, _copy(facts, others or known))
+            continue
+        if outdated and facts.has_tokens_file.get(node):
+            continue  # the node has the admin's tokens file, so any client that the node lacks was revoked
+        lacking.setdefault(missing, []).append(node)
+    for missing, nodes in lacking.items():
+        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
+        yield Diagnosis(Severity.WARN, evidence, _copy(facts, outdated or known))
+
     revoked = sorted({one.name for one in everyone - {*facts.own_clients}})
-    if others and (not lacking or (revoked and any(facts.has_tokens_file.values()))):
-        is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
-        evidence = f"the tokens on {node_list(others)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
-        if is_for_nodes and revoked:
-            evidence += f", and still include {listed(revoked)}"
-        yield Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _copy(facts, others))
+    is_partly_revoked = bool(revoked) and any(facts.has_tokens_file.values())
+    if outdated and (is_partly_revoked or not lacking):
+        yield _outdated_tokens(facts, outdated, revoked)
     yield from _by_name(facts)
+
+
+def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence[str]) -> Diagnosis:
+    """Return the finding about nodes that lack the admin's tokens file. It is only a remark if nothing shows that
+    this file is meant for the nodes.
+    """
+    is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
+    evidence = f"the tokens on {node_list(nodes)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
+    if is_for_nodes and revoked:
+        evidence += f", and still include {listed(revoked)}"
+    return Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _copy(facts, nodes))
 
 
 def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -66,7 +78,8 @@ def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
         name = str(one.certificate).partition(".")[0].removeprefix("client-")
         was_revoked = owner_name(one.name) in map(owner_name, facts.revoked_names)
         evidence = f"every certificate named {one.certificate} has the role {one.role}, even a revoked one"
-        evidence += f"; the audit log shows that {one.name} was revoked before" * was_revoked
+        if was_revoked:
+            evidence += f"; the audit log shows that {one.name} was revoked before"
         renew = in_folder(Command("cert client", name, renew=True, role=one.role), facts.certificate_folder)
         fix = Advice(renew, f"give {name} the new certificate and key", _copy(facts, ()))
         if facts.own_clients and one not in facts.own_clients:
@@ -79,9 +92,12 @@ def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | No
     secure = [status.tls for status in observed.statuses if status.tls is not None]
     domains = {tls.domain for tls in secure if any(one.names == (tls.domain,) for one in tls.authorities)}
     clients = dict.fromkeys(client for one in settings if one is not None for client in one.clients)
-    return [
-        one for one in clients if (host := one.certificate or "").startswith("client-") and host.partition(".")[2] in domains
-    ]
+    return [one for one in clients if _is_name_of_owner(one.certificate or "", domains)]
+
+
+def _is_name_of_owner(name: str, domains: Container[str]) -> bool:
+    """Return whether a certificate's name has the form `client-OWNER.DOMAIN`."""
+    return name.startswith("client-") and name.partition(".")[2] in domains
 
 
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -104,14 +120,18 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
             if name in one.settings:
                 values.setdefault(json.dumps(one.settings[name]), []).append(node)
         if len(values) > 1:
-            evidence = f"{name} differs: {'; '.join(f'{value} on {node_list(nodes)}' for value, nodes in values.items())}"
-            then = Advice("then", Command("rolling-restart"))
-            if name.startswith(("tls.", "security.")):
-                then = Advice("then send SIGHUP to each process")
-            fix = Advice("unless the difference is intended, write the same value into every node.toml", then)
-            if facts.now.is_in_pods:
-                fix = Advice(f"a pod takes its settings when it starts, so finish the rollout ({pods.SETTINGS})")
-            yield Diagnosis(Severity.WARN if name in _OF_ACCESS else Severity.INFO, evidence, fix)
+            each = "; ".join(f"{value} on {node_list(nodes)}" for value, nodes in values.items())
+            severity = Severity.WARN if name in _OF_ACCESS else Severity.INFO
+            yield Diagnosis(severity, f"{name} differs: {each}", _to_align(facts, name))
+
+
+def _to_align(facts: DoctorInput, setting: str) -> Advice:
+    if facts.now.is_in_pods:
+        return Advice(f"a pod takes its settings when it starts, so finish the rollout ({pods.SETTINGS})")
+    write = "unless the difference is intended, write the same value into every node.toml"
+    if setting.startswith(("tls.", "security.")):
+        return Advice(write, "then send SIGHUP to each process")
+    return Advice(write, "then", Command("rolling-restart"))
 
 
 def _known(facts: DoctorInput) -> dict[int, NodeSettings]:

@@ -44,9 +44,8 @@ def _slow_disk(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Advice:
     """Return what helps until a leader has a faster disk: a faster leader, or else timeouts that suit the disks."""
     voters_ms = {node: sync_ms for node, sync_ms in syncs_ms.items() if node in facts.now.membership.voters}
-    drained = {status.node_id for status in facts.now.statuses if not status.runtime_config.enable_elect}
     fast = [node for node in _current_voters(facts.now) if voters_ms.get(node, math.inf) < SYNC_MS_SLOW]
-    if successors := [node for node in fast if node not in drained]:
+    if successors := [node for node in fast if node not in facts.now.drained]:
         return Advice("until then", Command("trigger transfer-leader", to=min(successors, key=voters_ms.__getitem__)))
     needed_ms = SYNCS_PER_TIMEOUT * max(voters_ms.values(), default=0.0)
     return _longer_timeouts(facts, needed_ms).under("if the disks stay slow") if _timeout_ms(facts) < needed_ms else Advice()

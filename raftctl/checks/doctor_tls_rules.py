@@ -39,7 +39,8 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
         if _is_due(certificate):
             yield _ending("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
     for status, tls in _with_tls(facts):
-        begins, key = facts.latest_certificates.get(node := status.node_id, ("", Path()))
+        node = status.node_id
+        begins, key = facts.latest_certificates.get(node, ("", Path()))
         if begins > tls.certificate.not_before and not _is_due(tls.certificate):
             files = key.with_suffix(".crt"), key
             fix = to_deliver(facts, f"copy {listed(files)} to its machine", "tls.cert", [node])
@@ -49,7 +50,8 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report an expiring CA or intermediate certificate that the certificates of nodes depend on."""
     secure = _with_tls(facts)
-    for one in dict.fromkeys(one for _status, tls in secure for one in tls.intermediates if _is_due(one)):
+    intermediates = dict.fromkeys(one for _status, tls in secure for one in tls.intermediates)
+    for one in filter(_is_due, intermediates):
         nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
         fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
         yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
@@ -76,7 +78,9 @@ def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[
     for node in lacking:
         fix = to_deliver(facts, f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine", "tls.ca", [node])
         yield _ending("the newest CA that it trusts", authority, fix, node)
-    for node in [] if lacking else [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
+    if lacking:
+        return  # every node must trust the successor before any node gets a certificate from it
+    for node in [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
         yield _ending(f"the CA of its certificate, {authority.subject},", authority, _renewed(facts, node), node)
 
 
@@ -142,30 +146,40 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
     secure = _with_tls(facts)
     if not secure:
         return
-    without = [status for status in facts.now.statuses if status.tls is None]
-    for status in without:
-        report = facts.now.report(status.node_id)
-        is_able = report is not None and "tls" in (report.raw or {})
-        step = "send SIGHUP to its process" if is_able else "upgrade it"
-        fix = f'write [tls] with mode = "allow" into its node.toml, then {step}'
-        yield Diagnosis(Severity.WARN, "does not use TLS, but other nodes do", fix, node=status.node_id)
+    without = [status.node_id for status in facts.now.statuses if status.tls is None]
     allowing = [status.node_id for status, tls in secure if tls.mode == "allow"]
-    if without or not allowing:
-        return
     plain = [(status.node_id, other) for status, tls in secure for other, is_tls in tls.links.items() if not is_tls]
-    for node, other in plain:
-        address = facts.now.membership.nodes[other].raft if other in facts.now.membership.nodes else "RAFT"
-        evidence = f"its link to node {other} is in plaintext, although both have certificates"
-        wait = "wait a moment; this usually clears by itself"
-        show = Advice(wait, "if it persists, check the certificate", Command("cert show", address))
-        yield Diagnosis(Severity.WARN, evidence, show, node=node)
-    if not plain:
-        evidence = f"every link between nodes uses TLS, but {node_list(allowing, 'still accepts', 'still accept')} plaintext"
-        require = Advice('write mode = "require" into [tls] of each node.toml, then send SIGHUP to each process')
-        if any(url.startswith("http:") for url in facts.endpoints):
-            refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
-            require = Advice("this context uses plaintext too, so first run", refresh, require)
-        yield Diagnosis(Severity.WARN, evidence, require)
+    if without:
+        yield from (_without_tls(facts.now, node) for node in without)
+    elif allowing and plain:
+        yield from (_plain_link(facts.now, node, other) for node, other in plain)
+    elif allowing:
+        yield _still_allowing(facts, allowing)
+
+
+def _without_tls(observed: Observation, node: int) -> Diagnosis:
+    report = observed.report(node)
+    supports_tls = report is not None and "tls" in (report.raw or {})
+    step = "send SIGHUP to its process" if supports_tls else "upgrade it"
+    fix = f'write [tls] with mode = "allow" into its node.toml, then {step}'
+    return Diagnosis(Severity.WARN, "does not use TLS, but other nodes do", fix, node=node)
+
+
+def _plain_link(observed: Observation, node: int, other: int) -> Diagnosis:
+    address = observed.membership.nodes[other].raft if other in observed.membership.nodes else "RAFT"
+    evidence = f"its link to node {other} is in plaintext, although both have certificates"
+    wait = "wait a moment; this usually clears by itself"
+    fix = Advice(wait, "if it persists, check the certificate", Command("cert show", address))
+    return Diagnosis(Severity.WARN, evidence, fix, node=node)
+
+
+def _still_allowing(facts: DoctorInput, nodes: list[int]) -> Diagnosis:
+    evidence = f"every link between nodes uses TLS, but {node_list(nodes, 'still accepts', 'still accept')} plaintext"
+    fix = Advice('write mode = "require" into [tls] of each node.toml, then send SIGHUP to each process')
+    if any(url.startswith("http:") for url in facts.endpoints):
+        refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
+        fix = Advice("this context uses plaintext too, so first run", refresh, fix)
+    return Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -183,28 +197,39 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the next step from one CA of `raftctl cert` to its successor. These findings are only
     remarks.
     """
-    known = {one.subject: one for _status, tls in _with_tls(facts) for one in _own_authorities(tls)}
-    newest = max((one.not_before for one in known.values()), default="")
-    domains = {(tls.domain,) for _status, tls in _with_tls(facts)}
-    known |= {one.subject: one for one in facts.authorities if known and one.names in domains and one.not_before > newest}
+    known = _generations(facts)
     if len(known) < 2:
         return
     latest = max(known.values(), key=lambda one: one.not_before)
-    copy = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to"
     lacking = [status.node_id for status, tls in _with_tls(facts) if latest not in _own_authorities(tls)]
-    for node in lacking:
-        fix = to_deliver(facts, f"{copy} its machine", "tls.ca", [node])
-        yield Diagnosis(Severity.INFO, f"does not trust the newest CA, {latest.subject}", fix, node=node)
     late = [node for node, one in sorted(known_certificates(facts).items()) if one.issuer != latest.subject]
-    for node in [] if lacking else late:
-        yield Diagnosis(Severity.INFO, "its certificate is from an earlier CA", _renewed(facts, node), node=node)
-    if not lacking and not late:
+    copy = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to"
+    if lacking:
+        for node in lacking:
+            fix = to_deliver(facts, f"{copy} its machine", "tls.ca", [node])
+            yield Diagnosis(Severity.INFO, f"does not trust the newest CA, {latest.subject}", fix, node=node)
+    elif late:
+        for node in late:
+            yield Diagnosis(Severity.INFO, "its certificate is from an earlier CA", _renewed(facts, node), node=node)
+    else:
         earlier = listed(sorted(known.keys() - {latest.subject}))
         drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
         deliver = to_deliver(facts, f"{copy} every machine", "tls.ca")
         fix = Advice("renew the clients' certificates, too", "then", drop, deliver)
         evidence = f"no node has a certificate from {earlier} any more, but the nodes still trust that CA"
         yield Diagnosis(Severity.INFO, evidence, fix)
+
+
+def _generations(facts: DoctorInput) -> dict[str, Certificate]:
+    """Return, by subject, the CAs of `raftctl cert` that the nodes trust, and newer ones that only raftctl trusts."""
+    secure = _with_tls(facts)
+    of_nodes = {one.subject: one for _status, tls in secure for one in _own_authorities(tls)}
+    if not of_nodes:
+        return {}
+    newest = max(one.not_before for one in of_nodes.values())
+    own_names = {(tls.domain,) for _status, tls in secure}
+    newer = {one.subject: one for one in facts.authorities if one.names in own_names and one.not_before > newest}
+    return of_nodes | newer
 
 
 def _own_authorities(tls: Tls) -> list[Certificate]:

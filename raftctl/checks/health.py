@@ -22,6 +22,7 @@ from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
 from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.limits import tolerates
+from raftctl.cluster.models import Replication
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.states import Flow
 from raftctl.errors import ExitCode
@@ -73,17 +74,19 @@ def health_of(observed: Observation, *besides: Check) -> Health:
         silent = listed(node.management for node in observed.nodes)
         why = "access denied by" if all(node.is_denied for node in observed.nodes) else "no answer from"
         return Health(Condition.UNREACHABLE, (Check("reachable", Condition.UNREACHABLE, f"{why} {silent}"),))
-    checks = (
+    checks = [
         _leader(observed),
         _quorum(observed),
         _members(observed),
         _replication(observed),
         _recovery(observed),
         _alarms(observed),
-        *([_check("revision", False, went_back(observed))] if observed.went_back_from else []),
-        *besides,
-    )
-    return Health(max((check.condition for check in checks), key=_ORDER.index), checks)
+    ]
+    if observed.went_back_from:
+        checks.append(_check("revision", False, went_back(observed)))
+    checks += besides
+    worst = max((check.condition for check in checks), key=_ORDER.index)
+    return Health(worst, tuple(checks))
 
 
 def _check(name: str, ok: bool, measured: str, otherwise: Condition = Condition.DEGRADED) -> Check:
@@ -97,7 +100,8 @@ def _leader(observed: Observation) -> Check:
         return _check("leader", False, f"no polled node leads (latest term {observed.term})")
     if leader is None:
         doubt = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
-        return Check("leader", Condition.NO_QUORUM, doubt or f"no node leads (latest term {observed.term})", bool(doubt))
+        measured = doubt or f"no node leads (latest term {observed.term})"
+        return Check("leader", Condition.NO_QUORUM, measured, is_unknown=bool(doubt))
     voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]
     dissent = [status.node_id for status in voters if (status.leader, status.term) != (leader.node_id, leader.term)]
     measured = f"node {leader.node_id} leads term {leader.term}"
@@ -129,27 +133,31 @@ def _quorum(observed: Observation) -> Check:
 
 
 def _members(observed: Observation) -> Check:
-    absences = observed.absences
-    quorum = observed.quorum
-    may_fail = tolerates(quorum.tolerance)
-    if not quorum.reached and quorum.takes_writes:
-        may_fail = "writes work"
-    elif not quorum.reached and quorum.is_lost:
-        may_fail = "too few voters for writes"
-    elif not quorum.reached:
-        may_fail = "too few voters were polled to know whether writes are possible"
-    if observed.doubt_of_lost_quorum:
-        may_fail = "too few voters answer to know whether writes are possible"
-    who = [f"node {node_id} {_why(observed, node_id, why)}" for node_id, why in absences.items()]
     nameless = [node for node in observed.nodes if node.node_id is None]
-    who += [f"{node.management} {_absence(node)}" for node in nameless if node.is_misplaced or not observed.knows_members]
-    if who:
-        return _check("members", False, f"{listed(who)}; {may_fail}")
-    if not quorum.voters and not observed.is_uninitialised:
+    absent = [f"node {node_id} {_why(observed, node_id, why)}" for node_id, why in observed.absences.items()]
+    absent += [f"{node.management} {_absence(node)}" for node in nameless if node.is_misplaced or not observed.knows_members]
+    if absent:
+        return _check("members", False, f"{listed(absent)}; {_outlook(observed)}")
+    if not observed.quorum.voters and not observed.is_uninitialised:
         return _check("members", False, "no node that answers knows the members")
-    silent = [node.management for node in nameless]
-    text = f"; {listed(silent)} {by_count(len(silent), 'is', 'are')} unreachable and not in the membership" if silent else ""
-    return _check("members", True, f"all up, {may_fail}{text}")
+    measured = f"all up, {_outlook(observed)}"
+    if silent := [node.management for node in nameless]:
+        measured += f"; {listed(silent)} {by_count(len(silent), 'is', 'are')} unreachable and not in the membership"
+    return _check("members", True, measured)
+
+
+def _outlook(observed: Observation) -> str:
+    """Return how many more voters may fail, or else what is known about writes."""
+    quorum = observed.quorum
+    if observed.doubt_of_lost_quorum:
+        return "too few voters answer to know whether writes are possible"
+    if quorum.reached:
+        return tolerates(quorum.tolerance)
+    if quorum.takes_writes:
+        return "writes work"
+    if quorum.is_lost:
+        return "too few voters for writes"
+    return "too few voters were polled to know whether writes are possible"
 
 
 def _why(observed: Observation, node_id: int, why: Absence) -> str:
@@ -175,20 +183,28 @@ def _replication(observed: Observation) -> Check:
         return _check("replication", False, f"unknown: {'the leader does not answer' if is_followed else 'no leader'}")
     ill = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
     lags: list[int] = []
-    for node_id, target in (leader.replication or {}).items():
-        is_silent = observed.status(node_id) is None and not observed.answers_only_leader(node_id)
-        if target.state == Flow.UNREACHABLE or is_silent:
-            ill.append(f"node {node_id} unreachable")
-        elif observed.absence(node_id) is Absence.STALLED and target.state != Flow.SNAPSHOT:
-            ill.append(f"node {node_id} {observed.stall(node_id)}")
-        elif target.state != Flow.REPLICATE:
-            ill.append(f"node {node_id} {target.condition}")
-        elif target.lag > LAG_MAX:
-            ill.append(f"node {node_id} {target.behind}")
+    for node_id, target in observed.targets.items():
+        if (fault := _replication_fault(observed, node_id, target)) is not None:
+            ill.append(f"node {node_id} {fault}")
         else:
             lags.append(target.lag)
-    well = f"{'the others ' if ill else ''}at most {max(lags, default=0)} {by_count(max(lags, default=0), 'entry', 'entries')} behind"
-    return _check("replication", not ill, "; ".join([*([listed(ill)] if ill else []), *([well] if lags or not ill else [])]))
+    lag = max(lags, default=0)
+    behind = f"at most {lag} {by_count(lag, 'entry', 'entries')} behind"
+    if not ill:
+        return _check("replication", True, behind)
+    return _check("replication", False, f"{listed(ill)}; the others {behind}" if lags else listed(ill))
+
+
+def _replication_fault(observed: Observation, node_id: int, target: Replication) -> str | None:
+    """Return what is wrong with the replication to a node, as the text that follows its name, or None."""
+    is_silent = observed.status(node_id) is None and not observed.answers_only_leader(node_id)
+    if target.state == Flow.UNREACHABLE or is_silent:
+        return "unreachable"
+    if observed.absence(node_id) is Absence.STALLED and target.state != Flow.SNAPSHOT:
+        return observed.stall(node_id)
+    if target.state != Flow.REPLICATE:
+        return target.condition
+    return target.behind if target.lag > LAG_MAX else None
 
 
 def _recovery(observed: Observation) -> Check:

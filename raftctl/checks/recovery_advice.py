@@ -20,7 +20,7 @@ from raftctl.cluster.models import Membership, NodeStatus
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.sites import Site, site_among
 from raftctl.cluster.states import Flow
-from raftctl.text import node_list
+from raftctl.text import by_count, node_list
 
 _RECOVER: Final = Advice("if a majority is destroyed", Command("recover plan", REPORT))
 _NO_QUORUM: Final = Advice("the node can rejoin empty only while a quorum of the other voters is up", _RECOVER)
@@ -211,7 +211,7 @@ def for_silent_node(observed: Observation, node: int) -> Advice:
     """Return advice for a node that does not answer. The node may merely be stopped, or only its endpoint may be blocked."""
     pod = observed.pod(node)
     if observed.answers_only_leader(node):
-        return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}", pod and pods.IF_NEW)
+        return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}", pods.IF_NEW if pod else "")
     if pod:
         emptied = f"only if its volume is lost, give it an empty one ({pods.REBUILD})"
         return _or_readmit(observed, node, Advice(pods.IF_NEW, pod.to_start), emptied)
@@ -274,35 +274,48 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     others = [node for node in observed.membership.voters if node != without]
     down = [node for node in others if observed.absence(node) not in {None, Absence.UNKNOWN}]
     silent = [node for node in down if observed.status(node) is None]
-    had = "its old data directory" if len(silent) == 1 else "their old data directories"
-    if observed.doubt_of_lost_quorum or (silent and all(map(observed.answers_only_leader, silent))):
-        start = f"if the nodes are down, start {node_list(silent)} with {had}" if silent else ""
+    leader_hears_all = bool(silent) and all(map(observed.answers_only_leader, silent))
+    if observed.doubt_of_lost_quorum or leader_hears_all:
+        start = f"if the nodes are down, {_start_with_old_data(silent)}" if silent else ""
         return Advice(_CHECK_ENDPOINTS, start, _LOOK_AGAIN if observed.is_etcd else "")
     if observed.is_etcd:
         start = f"start {node_list(silent)} with the old data directory"
         return Advice(start, "if a majority is destroyed", TO_RESTORE_ETCD)
+
     lost = [node for node in down if _is_lost(observed, node)]
-    ill = [node for node in down if node not in silent and node not in lost]
-    answering = [status for status in observed.statuses if status.node_id in ill]
-    # Starting a stopped engine is the quickest way.
-    parts = [_to_count_again(observed, status) for status in answering if status.stopped]
-    if silent and observed.is_in_pods:
-        looks = [pod.to_describe for node in silent if (pod := observed.pod(node))]
-        parts.append(Advice(Step(f"bring back {node_list(silent)}, and delete no volume"), *looks))
-    elif silent:
-        starts = [site_among(observed.statuses, node).service("start") for node in silent]
-        parts.append(Advice(f"start {node_list(silent)} with {had}", Advice(*starts)))
-    parts += [_to_count_again(observed, status) for status in answering if not status.stopped]
+    answering = [status for status in observed.statuses if status.node_id in down and status.node_id not in lost]
+    advice = _to_bring_back(observed, silent, answering)
     if observed.quorum.reached:
-        return Advice(*parts, *(Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in lost))
+        return Advice(advice, *(Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in lost))
     if lost:
         restore = _to_bring_data_back(observed, lost)
-        parts += [
-            f"only if that gives no quorum, {restore}" if parts else restore,
-            "once there is a quorum, the other nodes can rejoin with empty directories",
-        ]
-    recover = pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER
-    return Advice(*parts, recover if (silent or lost) and not observed.quorum.heard else "")
+        if advice:
+            restore = f"only if that gives no quorum, {restore}"
+        advice = Advice(advice, restore, "once there is a quorum, the other nodes can rejoin with empty directories")
+    if (silent or lost) and not observed.quorum.heard:
+        advice = Advice(advice, pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER)
+    return advice
+
+
+def _to_bring_back(observed: Observation, silent: list[int], answering: list[NodeStatus]) -> Advice:
+    """Return how to bring back the voters that may still have their data, the quickest way first."""
+    stopped = [_to_count_again(observed, status) for status in answering if status.stopped]
+    running = [_to_count_again(observed, status) for status in answering if not status.stopped]
+    return Advice(*stopped, _to_start(observed, silent), *running)
+
+
+def _to_start(observed: Observation, silent: list[int]) -> Advice:
+    if not silent:
+        return Advice()
+    if observed.is_in_pods:
+        looks = [pod.to_describe for node in silent if (pod := observed.pod(node))]
+        return Advice(Step(f"bring back {node_list(silent)}, and delete no volume"), *looks)
+    starts = [site_among(observed.statuses, node).service("start") for node in silent]
+    return Advice(Step(_start_with_old_data(silent)), *starts)
+
+
+def _start_with_old_data(nodes: list[int]) -> str:
+    return f"start {node_list(nodes)} with {by_count(len(nodes), 'its old data directory', 'their old data directories')}"
 
 
 def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
@@ -314,14 +327,17 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     if status.fatal is not None:
         return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"
     if status.stopped:
-        runs = [one.run for one in observed.statuses if one.run is not None and one.run.running and node in one.run.nodes]
-        return f"restart the process of node {node} to start its stopped engine{', unless a run is still in progress' if runs else ''}"
+        restart = f"restart the process of node {node} to start its stopped engine"
+        runs = [one.run for one in observed.statuses if one.run is not None]
+        is_in_run = any(run.running and node in run.nodes for run in runs)
+        return f"{restart}, unless a run is still in progress" if is_in_run else restart
     if why is Absence.UNREACHED:
         return f"check the link from the leader to node {node}"
     return Advice(f"node {node} {why}, see", Command("status"))
 
 
 def _is_lost(observed: Observation, node: int) -> bool:
+    """Return whether a node answers, but no longer has the data that it acknowledged."""
     status = observed.status(node)
     if status is None:
         return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import shlex
 from collections.abc import Sequence
 from typing import Final
@@ -45,21 +46,32 @@ def command_of(recorded: str) -> Command | str:
         program, *words = shlex.split(text)
     except ValueError:
         return text
-    size = next((size for size in (2, 1) if " ".join(words[:size]) in COMMANDS), 0)
-    if program != "raftctl" or not size or words[-1] == "--set":
+    name_words = next((count for count in (2, 1) if " ".join(words[:count]) in COMMANDS), 0)
+    if program != "raftctl" or not name_words or words[-1] == "--set":
         return text
+    arguments, options = _arguments_and_options(words[name_words:])
+    return Command(" ".join(words[:name_words]), *arguments, **options).taking_over()
+
+
+def _arguments_and_options(words: Sequence[str]) -> tuple[list[object], dict[str, object]]:
+    """Split the words after a command's name. An option takes the next word, and is a flag if it has no value."""
     arguments: list[object] = []
-    options: dict[str, object] = {}
-    rest = words[size:]
-    for before, word in zip(["", *rest], rest, strict=False):
+    values: dict[str, list[str]] = {}
+    for before, word in itertools.pairwise(["", *words]):
         if word.startswith("--"):
-            options.setdefault(word[2:], True)
+            values.setdefault(word[2:], [])
         elif before.startswith("--"):
-            given = options[before[2:]]
-            options[before[2:]] = word if given is True else [*(given if isinstance(given, list) else [given]), word]
+            values[before[2:]].append(word)
         else:
-            arguments.append(int(word) if word.isascii() and word.isdecimal() and len(word) < 20 else word)
-    return Command(" ".join(words[:size]), *arguments, **options).taking_over()
+            is_number = word.isascii() and word.isdecimal() and len(word) < 20
+            arguments.append(int(word) if is_number else word)
+    return arguments, {name: _option_value(given) for name, given in values.items()}
+
+
+def _option_value(given: list[str]) -> object:
+    if not given:
+        return True
+    return given[0] if len(given) == 1 else given
 
 
 def finishes_alone(command: Command) -> bool:
@@ -87,7 +99,9 @@ def _absence(observed: Observation, node: int) -> Absence | None:
 
 def is_planned(run: RunSummary | None, status: NodeStatus, alarm: Alarm) -> bool:
     """Return whether an alarm is the expected effect of a step in progress."""
-    return run is not None and run.running and alarm.code in STEP_ALARMS and (alarm.node or status.node_id) in run.nodes
+    if run is None or not run.running:
+        return False
+    return alarm.code in STEP_ALARMS and (alarm.node or status.node_id) in run.nodes
 
 
 def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
@@ -96,33 +110,39 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     if run is None:
         return list(found)
     own = [one for one in found if _is_step(facts, run, one) or (one.rule == _RULE and one.about == run.id)]
-    commands = facts.unfinished_runs.get(run.id)
     others = [one for one in found if one not in own]
     line = run_line(run, facts.now)
-    if run.running and commands is None:
-        finding = _in_progress(run, line, facts.lock_left_s)
+    if run.running and run.id not in facts.unfinished_runs:
         # No fix is automatic, as the run may need the cluster as it is.
-        others = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
-    else:
-        severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
-        evidence = f"{line}; the process that ran it has exited" if run.running else line
-        fix = commands or Advice(_to_take_over(run))
-        if not commands and facts.now.quorum.is_lost and not facts.now.absences.keys() <= {*run.nodes}:
-            # Without a quorum, a run can be taken over only if the run alone caused the loss of the quorum.
-            fix = fix.under("once there is a quorum")
-            return [*others, Diagnosis(severity, evidence, fix, rule=_RULE)]
-        if silent := [one.node for one in own if one.rule == "answers" and one.node is not None and one.node in run.nodes]:
-            new = "if its machine is gone for good, start the node empty on a new machine"
-            if facts.now.is_etcd:
-                new = ""
-            elif facts.now.is_in_pods:
-                new = f"if its volume is lost, give it an empty one ({pods.REBUILD})"
-            fix = Advice(fix, f"start {node_list(silent)} first, unless the run's driver can do that", new)
-        elif not commands and severity is Severity.WARN and not facts.now.is_etcd:
-            unlock = Command("kv delete", LOCK_KEY.decode())
-            fix = Advice(fix, Advice("if that is refused or no longer wanted, abandon the run", unlock))
-        finding = Diagnosis(severity, evidence, fix, rule=_RULE)
-    return [finding, *others]
+        by_hand = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
+        return [_in_progress(run, line, facts.lock_left_s), *by_hand]
+
+    severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
+    evidence = f"{line}; the process that ran it has exited" if run.running else line
+    from_journal = facts.unfinished_runs.get(run.id)
+    fix = from_journal or Advice(_to_take_over(run))
+    if not from_journal and facts.now.quorum.is_lost and not _only_its_nodes_are_absent(facts.now, run):
+        # Without a quorum, a run can be taken over only if the run alone caused the loss of the quorum.
+        return [*others, Diagnosis(severity, evidence, fix.under("once there is a quorum"), rule=_RULE)]
+    unanswered = [one.node for one in own if one.rule == "answers"]
+    if silent := [node for node in unanswered if node is not None and node in run.nodes]:
+        fix = Advice(fix, _to_start_first(facts.now, silent))
+    elif not from_journal and severity is Severity.WARN and not facts.now.is_etcd:
+        fix = Advice(fix, "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode()))
+    return [Diagnosis(severity, evidence, fix, rule=_RULE), *others]
+
+
+def _only_its_nodes_are_absent(observed: Observation, run: RunSummary) -> bool:
+    return all(node in run.nodes for node in observed.absences)
+
+
+def _to_start_first(observed: Observation, silent: Sequence[int]) -> Advice:
+    start = f"start {node_list(silent)} first, unless the run's driver can do that"
+    if observed.is_etcd:
+        return Advice(start)
+    if observed.is_in_pods:
+        return Advice(start, f"if its volume is lost, give it an empty one ({pods.REBUILD})")
+    return Advice(start, "if its machine is gone for good, start the node empty on a new machine")
 
 
 def _to_take_over(run: RunSummary) -> Command | str:
@@ -146,11 +166,14 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
 
 
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
-    if one.rule in {"links", "life"} and (not run.running or run.id in facts.unfinished_runs):
+    """Return whether a step of the run explains a finding."""
+    is_interrupted = not run.running or run.id in facts.unfinished_runs
+    if is_interrupted and one.rule in {"links", "life"}:
         return False  # no step leaves such a problem behind, and the run may be stuck until the problem is fixed
     if one.rule in _OF_THE_CLUSTER:
-        return facts.now.absences.keys() <= {*run.nodes}
-    if any(node.node_id == one.node and node.error and node.error.code == "not_started" for node in facts.now.nodes):
+        return _only_its_nodes_are_absent(facts.now, run)
+    not_started = [node.node_id for node in facts.now.nodes if node.error and node.error.code == "not_started"]
+    if one.node in not_started:
         # An etcd member that the run has just added has no name yet, so it has a different node number.
         return one.rule == "answers"
     status = facts.now.status(one.node or 0)

@@ -67,13 +67,15 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     """
     if facts.now.has_alarm("corrupt", LEFTOVER_ALARM):
         return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
-    sizes = [status.etcd for status in facts.now.statuses if status.etcd is not None]
     known = facts.now.leader or next(iter(facts.now.statuses), None)
-    compact = Command("compact", upto=(known.etcd.revision if known and known.etcd else 0) or Placeholder("REVISION"))
+    revision = known.etcd.revision if known and known.etcd else 0
+    compact = Command("compact", upto=revision or Placeholder("REVISION"))
     shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
     if facts.etcd.is_compacted:
         return Advice(shrink, "if that frees too little, delete keys, or raise --quota-backend-bytes")
-    if is_full and all(0 < etcd.in_use_bytes <= QUOTA_SHARE_MAX * (etcd.quota_bytes or 0) for etcd in sizes):
+    databases = [status.etcd for status in facts.now.statuses if status.etcd is not None]
+    is_shrinking_enough = all(0 < one.in_use_bytes <= QUOTA_SHARE_MAX * (one.quota_bytes or 0) for one in databases)
+    if is_full and is_shrinking_enough:
         return Advice(shrink, "to free more space, first run", compact)
     return Advice(compact, "then", Command("defragment"), "then", Command("alarm clear"))
 
@@ -96,13 +98,21 @@ def _to_agree(facts: DoctorInput) -> Advice:
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
-        if node.error is not None and not node.is_misplaced and not is_retired(facts.now, node):
-            rebuild = Advice("if that directory is lost", Command("rejoin-node", node.node_id))
-            rebuild = Advice(rebuild, "if its machine is gone", Command("member remove", node.node_id))
-            start = Advice("start it with its old data directory", None if facts.now.quorum.is_lost else rebuild)
-            severity = Severity.WARN if node.is_unknown else Severity.BAD
-            fix = start if node.error.code == "unreachable" and node.node_id is not None else node.error.hint
-            yield Diagnosis(severity, node.error.detail, fix, node=node.node_id)
+        if node.error is None or node.is_misplaced or is_retired(facts.now, node):
+            continue
+        fix = node.error.hint
+        if node.error.code == "unreachable" and node.node_id is not None:
+            fix = _for_silent_member(facts, node.node_id)
+        severity = Severity.WARN if node.is_unknown else Severity.BAD
+        yield Diagnosis(severity, node.error.detail, fix, node=node.node_id)
+
+
+def _for_silent_member(facts: DoctorInput, node: int) -> Advice:
+    start = "start it with its old data directory"
+    if facts.now.quorum.is_lost:
+        return Advice(start)
+    rebuild = Advice("if that directory is lost", Command("rejoin-node", node))
+    return Advice(start, rebuild, "if its machine is gone", Command("member remove", node))
 
 
 def _revision(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -132,11 +142,15 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
         if wanted and peer.url not in wanted.split(","):
             evidence += f", but its manifest has {wanted}, so the other members cannot reach it"
             yield Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
-        elif not peer.is_open:
-            is_wrong = has_loopback_host(peer.url) and not has_loopback_host(status.advertised.management)
-            evidence += ", which no other machine can reach" if is_wrong else ", which accepts no connection from here"
-            fix = fix if is_wrong else fix.under("unless a firewall is the cause")
-            yield Diagnosis(Severity.WARN if is_wrong else Severity.INFO, printable(evidence), fix, node=status.node_id)
+        elif peer.is_open:
+            continue
+        elif has_loopback_host(peer.url) and not has_loopback_host(status.advertised.management):
+            evidence += ", which no other machine can reach"
+            yield Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
+        else:
+            evidence += ", which accepts no connection from here"
+            fix = fix.under("unless a firewall is the cause")
+            yield Diagnosis(Severity.INFO, printable(evidence), fix, node=status.node_id)
 
 
 def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -149,7 +163,8 @@ def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
-    if facts.now.leader is None and facts.now.statuses and not (facts.now.quorum.unknown or facts.now.doubt_of_lost_quorum):
+    may_have_leader = facts.now.quorum.unknown or facts.now.doubt_of_lost_quorum
+    if facts.now.leader is None and facts.now.statuses and not may_have_leader:
         evidence, fix = no_leader(facts.now)
         yield Diagnosis(Severity.BAD, evidence, fix)
 
