@@ -39,10 +39,12 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
     found: list[Advice] = []
 
     def marked(hint: Hint) -> object:
+        """Return a mark in place of advice. msgspec's hook sees only the value, and cannot add a field beside it."""
         found.append(aim(hint))
         return {_ADVICE: len(found) - 1}
 
     def filled(value: Any, of_field: list[Advice]) -> Any:
+        """Return the value with text in place of each mark, and add the advice of these marks to `of_field`."""
         if isinstance(value, list | tuple):
             return [filled(item, of_field) for item in value]
         if not isinstance(value, dict):

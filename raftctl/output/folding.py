@@ -43,8 +43,10 @@ def folded_step(words: str, command: str, width: int, indent: str) -> str:
     lines = _folded(words.rstrip(), width, indent) if _width(words + command) > width else words
     if lines == words or not command:
         return lines + command
-    if not words.strip() or _width(f"{lines.rpartition(chr(10))[2]} {command}") <= width:
-        return lines + words[len(words.rstrip()) :] + command
+    last_line = lines.rpartition("\n")[2]
+    if not words.strip() or _width(f"{last_line} {command}") <= width:
+        trailing_spaces = words.removeprefix(words.rstrip())
+        return lines + trailing_spaces + command
     return f"{lines}\n{indent[: max(0, width - len(command))]}{command}"
 
 
@@ -78,8 +80,10 @@ def pieces(line: str) -> list[str]:
     before = ""
     for match in re.finditer(rf"\s*({_WORD})", line):
         word = re.sub(_COLOUR, "", match[1])
-        is_next_option = word.startswith("--") and before[-1:] not in ",;:.)" and found[-1].lstrip().startswith("--")
-        if is_next_option or re.fullmatch(_OPTION, before):
+        continues_clause = bool(before) and before[-1] not in ",;:.)"
+        is_next_option = word.startswith("--") and continues_clause and found[-1].lstrip().startswith("--")
+        follows_option = re.fullmatch(_OPTION, before) is not None
+        if is_next_option or follows_option:
             found[-1] += match[0]
         else:
             found.append(match[0])

@@ -54,19 +54,30 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
     needs_name = tier is Tier.SEVERE
     if needs_name:
         check_name(settings, cluster)
-    missing = ["--yes"] * (not flags.yes) + [f"--confirm {cluster}"] * (needs_name and flags.confirm is None)
+    missing = []
+    if not flags.yes:
+        missing.append("--yes")
+    if needs_name and flags.confirm is None:
+        missing.append(f"--confirm {cluster}")
     if tier is Tier.MILD or not missing:
         return
     if not is_interactive(settings):
-        given = "--yes" if flags.yes else f"--confirm {cluster}" if needs_name and flags.confirm else ""
-        why = f"and {given} alone is not enough" if given else "and there is no terminal to ask on"
-        raise CtlError("confirmation_needed", f"confirmation is needed to {action}, {why}", hint=f"add {' '.join(missing)}")
+        message = f"confirmation is needed to {action}, and {_why_not_asked(settings, cluster, needs_name=needs_name)}"
+        raise CtlError("confirmation_needed", message, hint=f"add {' '.join(missing)}")
     question = f"{action[:1].upper()}{action[1:]}?"
     if needs_name:
         if _answer(output, f"{question}\nType the name of the cluster ({printable(cluster)}) to continue:") != cluster:
             raise CtlError("declined", "that is not the name of the cluster", unchanged=True)
     elif _answer(output, f"{question} [y/N]").lower() not in {"y", "yes"}:
         raise CtlError("declined", "not confirmed", unchanged=True)
+
+
+def _why_not_asked(settings: Settings, cluster: str, *, needs_name: bool) -> str:
+    if settings.flags.yes:
+        return "--yes alone is not enough"
+    if needs_name and settings.flags.confirm:
+        return f"--confirm {cluster} alone is not enough"
+    return "there is no terminal to ask on"
 
 
 def _answer(output: Output, prompt: str) -> str:

@@ -106,8 +106,10 @@ class Output:
 
     def show_one_or_more(self, kind: str, items: Sequence[object], view: View, *, names: Sequence[object]) -> None:
         """Show a single item as the whole result. Several items form a list, whose kind is the plural."""
-        kind, data = (kind, items[0]) if len(items) == 1 else (f"{kind}s", {"items": items})
-        self.show(kind, data, view, items=items, names=names)
+        if len(items) == 1:
+            self.show(kind, items[0], view, items=items, names=names)
+        else:
+            self.show_items(f"{kind}s", items, view, names=names)
 
     def show_pages(
         self, kind: str, columns: Sequence[Column], pages: Iterable[Page], ending: Callable[[], dict[str, object]]
@@ -124,28 +126,39 @@ class Output:
             CtlError: `output_lost` if the output cannot be written.
         """
         output = self._settings.output
-        between = ""
+        if output is OutputFormat.JSON:
+            self._write_pages_as_document(kind, pages, ending)
+            return
         for number, page in enumerate(pages):
-            if output is OutputFormat.JSON:
-                if number == 0:
-                    self._write(self._listing(kind, {})[0])
-                texts = [document.as_text(item, indent=2).replace("\n", _ITEM_INDENT) for item in page.items]
-                self._write("".join(f"{',' if place else between}{_ITEM_INDENT}{text}" for place, text in enumerate(texts)))
-                between = "," if texts else between
-            elif output is OutputFormat.JSONL:
+            if output is OutputFormat.JSONL:
                 self._write_documents(kind, page.items)
             elif output is OutputFormat.NAME:
                 self._write("\n".join([*cell_texts(page.names), ""]))
             else:
                 table = Table(columns, page.rows)
-                drawn = self._drawn(table, sys.stdout)
-                self._write(f"{drawn}\n" if number == 0 else f"{drawn}\n".partition("\n")[2])
+                text = self._drawn(table, sys.stdout) + "\n"
+                if number > 0:  # only the first page has the titles
+                    text = text.partition("\n")[2]
+                self._write(text)
                 columns = widened(table)
             if self.is_unread:
                 return
-        if output is OutputFormat.JSON:
-            after = self._listing(kind, ending())[1]
-            self._write((after if between else after.lstrip()) + "\n")
+
+    def _write_pages_as_document(self, kind: str, pages: Iterable[Page], ending: Callable[[], dict[str, object]]) -> None:
+        has_items = False
+        for number, page in enumerate(pages):
+            if number == 0:
+                opening, _ = self._listing(kind, {})
+                self._write(opening)
+            texts = [_ITEM_INDENT + document.as_text(item, indent=2).replace("\n", _ITEM_INDENT) for item in page.items]
+            if texts:
+                separator = "," if has_items else ""
+                self._write(separator + ",".join(texts))
+                has_items = True
+            if self.is_unread:
+                return
+        _, closing = self._listing(kind, ending())
+        self._write((closing if has_items else closing.lstrip()) + "\n")
 
     def _listing(self, kind: str, ending: dict[str, object]) -> tuple[str, str]:
         """Return the text before and after the items of a document."""
@@ -208,11 +221,14 @@ class Output:
         """Return advice with one step on each line, aligned after the label."""
         width = terminal_columns(stream) if stream.isatty() else _UNFOLDED
         below = " " * len(label)
-        first = paint(label.rstrip(), tone, color=self._colors(stream)) + label[len(label.rstrip()) :]
+        name = label.rstrip()
+        painted = paint(name, tone, color=self._colors(stream)) + label.removeprefix(name)
         lines: list[str] = []
         for text, command in self.aim(hint).steps:
-            words = printable(text) + (": " if text and command else "")
-            lines.append(folded_step((below if lines else first) + words, str(command or ""), width, f"{below}  "))
+            words = (below if lines else painted) + printable(text)
+            if text and command:
+                words += ": "
+            lines.append(folded_step(words, str(command or ""), width, f"{below}  "))
         return "\n".join(lines)
 
     def _drawn(self, part: Part, stream: TextIO) -> str:
@@ -338,17 +354,25 @@ class Output:
             after_change: An earlier request of the command changed the cluster.
         """
         hint = self.aim(judged or error.hint)
-        summary = error.summary + (f"; nothing {'more ' * after_change}was changed" if error.unchanged else "")
-        output = self._settings.output_of_errors
-        if output in {OutputFormat.JSON, OutputFormat.JSONL}:
-            indent = 2 if output is OutputFormat.JSON and not self._settings.flags.progress else None
-            context = self._settings.flags.context or (
-                None if self._settings.context_or_none is None else self._settings.context_name
-            )
-            whole = document.error_document(error, with_reasons(summary, error.reasons), hint, context)
-            whole |= document.with_advice(error.fields, self.aim)
-            self._write_stderr(document.as_text(whole, indent=indent))
-            return
+        summary = error.summary
+        if error.unchanged:
+            summary += "; nothing more was changed" if after_change else "; nothing was changed"
+        if self._settings.output_of_errors in {OutputFormat.JSON, OutputFormat.JSONL}:
+            self._error_as_document(error, summary, hint)
+        else:
+            self._error_as_text(error, summary, hint)
+
+    def _error_as_document(self, error: CtlError, summary: str, hint: Advice) -> None:
+        settings = self._settings
+        context = settings.flags.context or None
+        if context is None and settings.context_or_none is not None:
+            context = settings.context_name
+        whole = document.error_document(error, with_reasons(summary, error.reasons), hint, context)
+        whole |= document.with_advice(error.fields, self.aim)
+        is_one_line = settings.output_of_errors is OutputFormat.JSONL or settings.flags.progress
+        self._write_stderr(document.as_text(whole, indent=None if is_one_line else 2))
+
+    def _error_as_text(self, error: CtlError, summary: str, hint: Advice) -> None:
         # A failed check has a colon of its own, so even a single one gets its own line.
         below = error.reasons if len(error.reasons) > 1 or error.code == "refused" else ()
         first = f"{summary}:" if below else with_reasons(summary, error.reasons)

@@ -106,12 +106,15 @@ def _redirect_to_null(stream: TextIO) -> None:
 @contextlib.contextmanager
 def guarded() -> Iterator[None]:
     """Handle write errors of both streams inside the block."""
-    before = sys.stdout, sys.stderr
-    sys.stdout, sys.stderr = cast("TextIO", _Stdout(sys.stdout)), cast("TextIO", _Stderr(sys.stderr))
+    stdout = sys.stdout
+    stderr = sys.stderr
+    sys.stdout = cast("TextIO", _Stdout(stdout))
+    sys.stderr = cast("TextIO", _Stderr(stderr))
     try:
         yield
     finally:
-        sys.stdout, sys.stderr = before
+        sys.stdout = stdout
+        sys.stderr = stderr
 
 
 def write_bytes(data: bytes) -> None:

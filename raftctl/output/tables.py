@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 import io
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
@@ -74,11 +74,14 @@ def paint(text: str, tone: Tone, *, color: bool) -> str:
 def plain(table: Table) -> str:
     """Return the table as aligned text, two spaces between columns, nothing cut off."""
     texts = [cell_texts([column.title, *map(itemgetter(at), table.rows)]) for at, column in enumerate(table.columns)]
-    form = "  ".join(
-        f"%{'' if column.right else '-'}{max(column.least, *map(len, cells))}s"
-        for column, cells in zip(table.columns, texts, strict=True)
-    )
-    return "\n".join(map(str.rstrip, map(form.__mod__, zip(*texts, strict=True))))
+    fields = []
+    for column, cells in zip(table.columns, texts, strict=True):
+        width = max(column.least, *map(len, cells))
+        fields.append(f"%{width}s" if column.right else f"%-{width}s")
+    line_format = "  ".join(fields)
+    # A table may have millions of rows, so no Python code runs for each row.
+    lines = map(line_format.__mod__, zip(*texts, strict=True))
+    return "\n".join(map(str.rstrip, lines))
 
 
 def cell_texts(cells: Sequence[Cell | str]) -> Sequence[str]:
@@ -110,25 +113,31 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     if _fits(table, width):
         return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
     below = [at for at, column in enumerate(table.columns) if column.below]
-    spare = sorted((-column.spare, at) for at, column in enumerate(table.columns) if column.spare and not column.below)
+    spare = [at for at, column in enumerate(table.columns) if column.spare and not column.below]
     if not below and not spare:
         return _by_rich(table, width, color=color)
-    gone = set(below)
-    while spare and not _fits(_without(table, gone), width):
-        gone.add(spare.pop(0)[1])
-    rest = _without(table, gone)
-    found = [drawn(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
-    left_out = [column.title for at, column in enumerate(table.columns) if at in gone and at not in below]
+    left_out: list[int] = []
+    rest = _without(table, below)
+    for at in sorted(spare, key=lambda at: -table.columns[at].spare):
+        if _fits(rest, width):
+            break
+        left_out.append(at)
+        rest = _without(table, below + left_out)
+    lines = [drawn(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
     if left_out:
-        found.append(
-            folded(f"(columns left out: {listed(left_out)}; to see them, widen the terminal or pipe to cat)", width)
-        )
+        titles = listed([table.columns[at].title for at in sorted(left_out)])
+        lines.append(folded(f"(columns left out: {titles}; to see them, widen the terminal or pipe to cat)", width))
+    lines += _lines_below(table, below, width, color=color)
+    return "\n".join(lines)
+
+
+def _lines_below(table: Table, below: Sequence[int], width: int, *, color: bool) -> Iterator[str]:
+    """Yield the cells of the columns `below` as lines such as `node 3: drained`."""
     for row in table.rows:
         for at in below:
             if text := _text(row[at]).strip():
-                message = folded(f"{table.columns[0].title.lower()} {_text(row[0])}: {text}", width)
-                found.append(paint(message, _tone(row[at]), color=color))
-    return "\n".join(found)
+                line = folded(f"{table.columns[0].title.lower()} {_text(row[0])}: {text}", width)
+                yield paint(line, _tone(row[at]), color=color)
 
 
 def _fits(table: Table, width: int) -> bool:
@@ -138,13 +147,18 @@ def _fits(table: Table, width: int) -> bool:
 def _widths(table: Table, width: int) -> list[int] | None:
     """Return the width of each column, after narrowing the widest columns. Return None if the words do not fit."""
     columns = [[column.title, *(_text(row[at]) for row in table.rows)] for at, column in enumerate(table.columns)]
-    least = [max(len(texts[0]), *(len(one.lstrip()) for text in texts for one in ["", *pieces(text)])) for texts in columns]
-    least = [max(floor, column.least) for floor, column in zip(least, table.columns, strict=True)]
-    for most in range(width, 0, -1):
-        widths = [max(floor, min(most, max(map(len, texts)))) for floor, texts in zip(least, columns, strict=True)]
+    narrowest = [max(column.least, _unbroken_width(texts)) for column, texts in zip(table.columns, columns, strict=True)]
+    unfolded = [max(map(len, texts)) for texts in columns]
+    for limit in range(width, 0, -1):
+        widths = [max(least, min(limit, most)) for least, most in zip(narrowest, unfolded, strict=True)]
         if sum(widths) + 2 * (len(widths) - 1) <= width:
             return widths
     return None
+
+
+def _unbroken_width(texts: Sequence[str]) -> int:
+    """Return the width of a column in which neither the title, its first text, nor a piece of a cell is broken."""
+    return max([len(texts[0]), *(len(piece.lstrip()) for text in texts for piece in pieces(text))])
 
 
 def _as_records(table: Table, width: int) -> str:
@@ -162,10 +176,10 @@ def _as_list(table: Table, width: int) -> str:
     next line instead.
     """
     rows = [[column.title for column in table.columns], *(list(map(_text, row)) for row in table.rows)]
-    widths = [
-        max((size for size in (column.least, *(len(row[at]) for row in rows)) if size <= width // 2), default=0)
-        for at, column in enumerate(table.columns[:-1])
-    ]
+    widths = []
+    for at, column in enumerate(table.columns[:-1]):
+        sizes = [column.least, *(len(row[at]) for row in rows)]
+        widths.append(max((size for size in sizes if size <= width // 2), default=0))
     lines = []
     for row in rows:
         line = ""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
 
 from raft_engine.common.hosts import is_loopback
 from raft_engine.common.run_record import RunSummary
@@ -33,6 +33,9 @@ STATE_TONES = {
     "superseded": Tone.BAD,
     "unknown": Tone.WARN,
 }
+_POSITIONS: Final = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7, "LAG": 0}
+_ETCD_POSITIONS: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": 0, "QUOTA": 0, "LAG": 0}
+"""The columns of `status` that follow the term, each with its `Column.spare`."""
 
 
 def status_table(observed: Observation, *, wide: bool) -> Table:
@@ -44,33 +47,40 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
         Column("STATE"),
         Column("TERM", right=True, spare=4),
     ]
-    spare = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7, "LAG": 0}
-    if observed.is_etcd:
-        spare = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": 0, "QUOTA": 0, "LAG": 0}
-    columns += [Column(title, right=True, spare=rank) for title, rank in spare.items()]
+    spares = _ETCD_POSITIONS if observed.is_etcd else _POSITIONS
+    columns += [Column(title, right=True, spare=spare) for title, spare in spares.items()]
     if wide:
         columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
     rows = [_status_row(observed, node, wide=wide) for node in observed.nodes]
+
+    def add(column: Column, cells: Iterable[Cell | str]) -> None:
+        columns.append(column)
+        for row, cell in zip(rows, cells, strict=True):
+            row.append(cell)
+
     hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
-    if not (wide or observed.is_etcd) and (len({*hosts}) > 1 or not all(map(is_loopback, hosts))):
-        columns.append(Column("HOST", spare=2))
-        rows = [[*row[:-1], host, row[-1]] for row, host in zip(rows, hosts, strict=True)]
+    is_local = len({*hosts}) <= 1 and all(map(is_loopback, hosts))
+    if not (wide or observed.is_etcd or is_local):
+        add(Column("HOST", spare=2), hosts)
     versions = [printable(node.status.application) if node.status else "" for node in observed.nodes]
     if any(versions):
-        columns.append(Column("APPLICATION", spare=0 if len({*versions} - {""}) > 1 else 8))
-        rows = [[*row[:-1], version or "-", row[-1]] for row, version in zip(rows, versions, strict=True)]
-    columns.append(Column("NOTE", below=True))
+        do_differ = len({*versions} - {""}) > 1
+        add(Column("APPLICATION", spare=0 if do_differ else 8), [version or "-" for version in versions])
+    add(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
     if wide and not observed.is_etcd:  # these columns come last, because scripts count the others
         columns += [Column(title, right=True) for title in ("SYNC", "RTT", "DATA", "LOG", "FREE")]
-        rows = [
-            [*row, *_durations(observed, node), *_sizes(node.status)] for row, node in zip(rows, observed.nodes, strict=True)
-        ]
+        for row, node in zip(rows, observed.nodes, strict=True):
+            row += [*_durations(observed, node), *_sizes(node.status)]
     return Table(columns, rows)
+
+
+def _replication_to(observed: Observation, node: NodeReport) -> Replication | None:
+    return observed.replication(node.node_id) if node.node_id is not None else None
 
 
 def _durations(observed: Observation, node: NodeReport) -> list[str]:
     """Return how long a node's syncs take, and a round trip from the leader to that node."""
-    target = observed.replication(node.node_id) if node.node_id is not None else None
+    target = _replication_to(observed, node)
     sync_ms = None if node.status is None else node.status.sync_ms
     round_trip_ms = None if target is None else target.round_trip_ms
     return ["<1 ms" if millis is not None and millis < 1 else human_ms(millis) for millis in (sync_ms, round_trip_ms)]
@@ -87,14 +97,14 @@ def _sizes(status: NodeStatus | None) -> list[str]:
 
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
     status = node.status
-    head: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
-    row = [*head, *(_positions(status) if status is not None else "------"), _lag(observed, node)]
+    row: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
+    row += _positions(status) if status is not None else ["-"] * 6
+    row.append(_lag(observed, node))
     if wide:
-        target = observed.replication(node.node_id) if node.node_id is not None else None
+        target = _replication_to(observed, node)
         heard = human_ms(target.last_ack_ms_ago) if target is not None else "-"
         row += [heard, node.management, status.version if status is not None else "-"]
-    note, tone = note_of(observed, node)
-    return [*row, Cell(note, tone)]
+    return row
 
 
 def _positions(status: NodeStatus) -> list[str]:
@@ -112,7 +122,9 @@ def _name_column(observed: Observation) -> list[Column]:
 
 def _node_cells(observed: Observation, node: NodeReport) -> list[str]:
     node_id = "?" if node.node_id is None else str(node.node_id)
-    return [node_id, *([printable(node.name) or "-"] if _name_column(observed) else [])]
+    if not _name_column(observed):
+        return [node_id]
+    return [node_id, printable(node.name) or "-"]
 
 
 def _lag(observed: Observation, node: NodeReport) -> str:
@@ -120,7 +132,7 @@ def _lag(observed: Observation, node: NodeReport) -> str:
     snapshot.
     """
     lag = observed.lag(node.node_id) if node.node_id is not None else None
-    target = observed.replication(node.node_id) if node.node_id is not None else None
+    target = _replication_to(observed, node)
     if target is None or target.is_measured:
         return "-" if lag is None else str(lag)
     return "all" if target.state == Flow.SNAPSHOT else "-"
@@ -136,7 +148,7 @@ def _state(observed: Observation, node: NodeReport) -> Cell:
 def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
     """Return the problem or the present activity of a node."""
     status = node.status
-    target = observed.replication(node.node_id) if node.node_id is not None else None
+    target = _replication_to(observed, node)
     permission = _permission(observed, target)
     if status is None:
         why = f"{node.management} {node.why_no_status}" if node.is_misplaced else node.why_no_status
@@ -154,9 +166,7 @@ def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
         notes.append(_sending(target.state, target.snapshot_sent_bytes, target.snapshot_size_bytes))
     if permission:
         notes.append(permission)
-    config = status.runtime_config
-    off = [name for name in ("tick", "heartbeat", "elect", "pre_vote") if not getattr(config, f"enable_{name}")]
-    if off:
+    if off := status.runtime_config.switched_off:
         notes.append("drained" if off == ["elect"] else f"switched off: {', '.join(off)}")
     return ", ".join(notes), Tone.WARN
 
@@ -258,9 +268,12 @@ def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Pa
     """Return a line for each alarm and for the attributes that are set aside, followed by its fix."""
     lines: list[Part] = []
     for status in observed.statuses:
-        for alarm in (alarm for alarm in status.alarms if not is_planned(run, status, alarm)):
+        for alarm in status.alarms:
+            if is_planned(run, status, alarm):
+                continue
             lines.append(printable(f"alarm: node {status.node_id}: {alarm.code}: {alarm.detail}"))
-            lines += [Labelled("  fix: ", workable(observed, alarm.advice, run))] if alarm.hint else []
+            if alarm.hint:
+                lines.append(Labelled("  fix: ", workable(observed, alarm.advice, run)))
     if aside := observed.set_aside:
         lines += [printable(f"set aside: {aside.detail}"), Labelled("  fix: ", Advice(printable(aside.hint)))]
     return lines
@@ -270,6 +283,7 @@ def cluster_data(observed: Observation) -> dict[str, Any]:
     """Return the JSON data, with the complete status document of each node."""
     quorum = observed.quorum
     view = observed.view
+    is_quorum_known = quorum.takes_writes or quorum.is_lost or not quorum.voters
     return {
         "cluster": observed.cluster or None,
         "cluster_id": view.cluster_id if view is not None else None,
@@ -279,24 +293,26 @@ def cluster_data(observed: Observation) -> dict[str, Any]:
         "quorum": quorum.needed,
         "reachable": quorum.reachable,
         "failure_tolerance": quorum.tolerance,
-        "has_quorum": quorum.takes_writes if quorum.takes_writes or quorum.is_lost or not quorum.voters else None,
+        "has_quorum": quorum.takes_writes if is_quorum_known else None,
         "nodes": [node_data(observed, node) for node in observed.nodes],
     }
 
 
 def node_data(observed: Observation, node: NodeReport) -> dict[str, Any]:
-    return {
+    state = observed.state(node)
+    data: dict[str, Any] = {
         "node_id": node.node_id,
         "role": observed.role(node.node_id),
-        # Released versions report a blank node as a learner.
-        "state": state if (state := observed.state(node)) != "blank" else "learner",
+        "state": "learner" if state == "blank" else state,  # released versions report a blank node as a learner
         "management": node.management,
         "raft": node.raft or None,
         "lag": observed.lag(node.node_id) if node.node_id is not None else None,
         "status": _with_advice(node),
         "error": node.error,
-        **({"name": node.name} if node.name else {}),
     }
+    if node.name:
+        data["name"] = node.name
+    return data
 
 
 def _with_advice(node: NodeReport) -> Mapping[str, object] | None:

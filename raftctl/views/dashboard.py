@@ -40,6 +40,7 @@ _FULL_LAG: Final = 100.0
 """The smallest values that fill a bar, so that a lag of one entry is not conspicuous."""
 
 _QUIT: Final = "q: quit"
+_NOTE_INDENT: Final = " " * 6
 
 Line = tuple[str, Tone]
 
@@ -96,21 +97,24 @@ def _commit(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> s
 def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> list[Line]:
     columns = [Column(title, right=title not in {"ROLE", "STATE"}) for title in _TITLES]
     head, *rows = plain(Table(columns, [_cells(node) for node in sample.nodes])).split("\n")
-    left = width - len(head) - 2
-    history = min(30, left // 2) if width >= _NARROW and left > 20 else 0
-    if history:
-        head += "  " + "LAG OVER TIME".ljust(history)
-    found: list[Line] = [(head + "  NOTE" if left > 8 else head, Tone.STRONG)]
+    room = width - len(head) - 2
+    history_width = min(30, room // 2) if width >= _NARROW and room > 20 else 0
+    if history_width:
+        head += "  " + "LAG OVER TIME".ljust(history_width)
+    if room > 8:
+        head += "  NOTE"
+    found: list[Line] = [(head, Tone.STRONG)]
     for node, row in zip(sample.nodes, rows, strict=True):
         text = row
-        if history:
-            line = sparkline(list(sampler.lags.get(node.node or 0, ())), history, full=_FULL_LAG, unicode=unicode)
-            text += "  " + line.ljust(history)
+        if history_width:
+            lags = list(sampler.lags.get(node.node or 0, ()))
+            text += "  " + sparkline(lags, history_width, full=_FULL_LAG, unicode=unicode).ljust(history_width)
         tone = STATE_TONES.get(node.state, Tone.PLAIN)
-        fits = len(text) + 2 + len(node.note) <= width
-        found.append((f"{text}  {node.note}".rstrip() if fits else text, tone))
-        if not fits:
-            found += [(part, tone) for part in folded(f"      {printable(node.note)}", width, " " * 6).split("\n")]
+        if len(f"{text}  {node.note}") <= width:
+            found.append((f"{text}  {node.note}".rstrip(), tone))
+        else:
+            note = folded(_NOTE_INDENT + printable(node.note), width, _NOTE_INDENT)
+            found += [(line, tone) for line in (text, *note.split("\n"))]
     return found
 
 

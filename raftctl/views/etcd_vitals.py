@@ -17,7 +17,8 @@ def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Ta
     """Return tables with an empty line after each."""
     view: list[Table | str] = []
     if vitals.usage_error:
-        view += [f"The size of each prefix is unknown: {printable(vitals.usage_error)}", ""] if observed.statuses else []
+        if observed.statuses:
+            view += [f"The size of each prefix is unknown: {printable(vitals.usage_error)}", ""]
     elif vitals.usage:
         columns = [Column("PREFIX"), Column("KEYS", right=True), Column("SIZE", right=True)]
         view += [Table(columns, list(_usage_rows(observed, vitals.usage, wide=wide))), ""]
@@ -34,28 +35,31 @@ def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Ta
 
 
 def _usage_rows(observed: Observation, usage: Sequence[PrefixUsage], *, wide: bool) -> Iterator[list[str]]:
-    def row(name: str, some: Sequence[PrefixUsage]) -> list[str]:
-        size = human_bytes(sum(one.size_bytes or 0 for one in some))
-        size = size if all(one.exact for one in some) else f"about {size}"
-        return [name, f"{sum(one.keys for one in some):,}", "-" if some[0].size_bytes is None else size]
-
     read = [one for one in usage if one.size_bytes is not None]
     shown = len(read) if wide else _PREFIXES
-    yield from (row(printable(one.prefix), [one]) for one in read[:shown])
+    yield from (_usage_row(printable(one.prefix), [one]) for one in read[:shown])
     if others := read[shown:]:
-        yield row(f"{len(others):,} more (-o wide lists them)", others)
+        yield _usage_row(f"{len(others):,} more (-o wide lists them)", others)
     if unread := usage[len(read) :]:
-        yield row("not read in time (use --timeout 5m)", unread)
+        yield _usage_row("not read in time (use --timeout 5m)", unread)
     elif all(one.exact for one in usage):
         in_use = min(status.etcd.in_use_bytes for status in observed.statuses if status.etcd is not None)
         rest = max(0, in_use - sum(one.size_bytes or 0 for one in usage))
         yield ["old revisions and overhead", "", human_bytes(rest)]
 
 
+def _usage_row(name: str, prefixes: Sequence[PrefixUsage]) -> list[str]:
+    keys = f"{sum(one.keys for one in prefixes):,}"
+    if prefixes[0].size_bytes is None:
+        return [name, keys, "-"]
+    size = human_bytes(sum(one.size_bytes or 0 for one in prefixes))
+    return [name, keys, size if all(one.exact for one in prefixes) else f"about {size}"]
+
+
 def _member_row(vitals: Vitals, node: int) -> list[str]:
     one = vitals.metrics.get(node)
     if one is None:
-        return [str(node), *"----"]
+        return [str(node), "-", "-", "-", "-"]
     times = [human_ms(None if time_s is None else 1000 * time_s) for time_s in (one.wal_fsync_p99_s, one.commit_p99_s)]
     changes = "-" if one.leader_changes is None else str(one.leader_changes)
     return [str(node), "-" if one.uptime_s is None else human_seconds(one.uptime_s), changes, *times]
@@ -72,4 +76,5 @@ def _certificate_rows(certificates: Sequence[CertificateInUse]) -> list[list[str
 def _whose(certificates: Sequence[CertificateInUse]) -> str:
     nodes = [one.node for one in certificates if one.node is not None]
     places = dict.fromkeys(printable(one.where) for one in certificates if one.node is None)
-    return ", ".join([*([f"of {node_list(nodes)}"] if nodes else []), *places])
+    of_nodes = [f"of {node_list(nodes)}"] if nodes else []
+    return ", ".join([*of_nodes, *places])

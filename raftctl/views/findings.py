@@ -11,8 +11,10 @@ from raftctl.text import counted, printable
 
 def rules_summary(findings: Sequence[Finding], *, verbose: bool) -> list[Table | str]:
     """Return how many checks passed, and a line for each failed check. With `verbose`, return a table of all checks."""
-    if verbose or not findings:
-        return [rules_table(findings)] if findings else []
+    if not findings:
+        return []
+    if verbose:
+        return [rules_table(findings)]
     held = sum(item.verdict in {Verdict.OK, Verdict.STEP} for item in findings)
     part = f"{held} of " if held < len(findings) else ""
     count = f"{part}{counted(len(findings), 'check')} passed."

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from raft_engine.common.deployment import SHIPPED, Deployment
 from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_USER
 from raftctl.advice import DIR, Advice, Command, EngineCommand, Labelled
@@ -28,18 +30,22 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     ]
     if is_refused:
         return lines
-    damaged = f"Left out  the keys that are damaged on node {choice.chosen.node_id}; new-cluster lists them"
-    lines += [*_kept(choice), *([damaged] if choice.chosen.leaves_keys_out else []), *_missing(choice), ""]
+    lines += _kept(choice)
+    if choice.chosen.leaves_keys_out:
+        lines.append(f"Left out  the keys that are damaged on node {choice.chosen.node_id}; new-cluster lists them")
+    lines += [*_missing(choice), ""]
     if written is None:
         return [*lines, "Nothing was written. Add --to plan.json to write the plan."]
-    others = [report for report in choice.survivors if report is not choice.chosen]
-    served = next(filter(None, (report.served_class for report in (choice.chosen, *choice.survivors))), None)
+    return [*lines, *_next_steps(choice, written)]
+
+
+def _next_steps(choice: Choice, written: str) -> list[Part]:
+    reports = [choice.chosen, *(report for report in choice.survivors if report is not choice.chosen)]
+    served = next((report.served_class for report in reports if report.served_class), None)
     command = EngineCommand("new-cluster", config="node.toml", plan=written, confirm=choice.cluster, state_machine=served)
-    reports = [choice.chosen, *others]
     starts = Advice(*(_site(choice, report).service("start") for report in reports))
     install = Command("cluster apply", package=DIR) if starts else None
     return [
-        *lines,
         f"The plan is in {written}. Next:",
         Labelled("  1. ", Advice(*(_to_follow(choice, report, command, written) for report in reports))),
         Labelled("  2. ", Advice("start these nodes", starts)),
@@ -79,20 +85,26 @@ def _to_add(choice: Choice) -> list[str]:
 
 def _row(choice: Choice, report: Report, *, is_refused: bool) -> list[Cell | str]:
     is_chosen = report is choice.chosen and not is_refused
-    fork = choice.forks.get(report.node_id)
-    notes = [
-        "continue with this log" if is_chosen else "",
-        "learner" if report.node_id in choice.configuration.learners else "",
-        f"log differs from entry {fork} onwards" if fork is not None else "",
-        "its log is damaged after this entry" if report.log is not None and not report.log.is_complete else "",
-        "lost entries that it acknowledged" if not report.has_whole_log else "",
-        "its data is damaged" if report.has_whole_log and not report.keeps_promises else "",
-    ]
+    notes = ["continue with this log"] if is_chosen else []
+    notes += _notes(choice, report)
     last_contact = report.contact.at if report.contact is not None else "not known"
     committed = f"entry {report.committed.index}" if report.committed.index else "-"
     tone = Tone.GOOD if is_chosen else Tone.PLAIN
     log_end = Cell(f"entry {report.last.index}, term {report.last.term}", tone)
-    return [str(report.node_id), log_end, committed, last_contact, "; ".join(filter(None, notes))]
+    return [str(report.node_id), log_end, committed, last_contact, "; ".join(notes)]
+
+
+def _notes(choice: Choice, report: Report) -> Iterator[str]:
+    if report.node_id in choice.configuration.learners:
+        yield "learner"
+    if report.node_id in choice.forks:
+        yield f"log differs from entry {choice.forks[report.node_id]} onwards"
+    if report.log is not None and not report.log.is_complete:
+        yield "its log is damaged after this entry"
+    if not report.has_whole_log:
+        yield "lost entries that it acknowledged"
+    elif not report.keeps_promises:
+        yield "its data is damaged"
 
 
 def _kept(choice: Choice) -> list[Part]:

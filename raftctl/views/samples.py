@@ -59,22 +59,23 @@ class Sampler:
     """Turns successive observations into samples, and keeps the last minute."""
 
     def __init__(self) -> None:
-        self._last: tuple[float, Observation] | None = None
+        self._last: Observation | None = None
+        self._last_at_s = 0.0
         self.rates: deque[float] = deque(maxlen=HISTORY)
         self.lags: dict[int, deque[float]] = {}
 
     def take(self, at_s: float, observed: Observation) -> Sample:
         """Return the sample for an observation. `at_s` is the time of the observation on a monotonic clock."""
-        last = self._last
-        passed_s = at_s - last[0] if last is not None else 0.0
-        before = last[1] if last is not None else None
+        before = self._last
+        passed_s = at_s - self._last_at_s
         committed = _committed(observed)
         rate = _rate(_committed(before) if before is not None else None, committed, passed_s)
         self.rates.append(max(0.0, rate or 0.0))
         nodes = [self._gauge(observed, before, passed_s, report) for report in observed.nodes]
         leader = observed.leader
         quorum = observed.quorum
-        self._last = (at_s, observed)
+        self._last = observed
+        self._last_at_s = at_s
         return Sample(
             cluster=observed.cluster or None,
             leader=observed.leader_id,
@@ -130,10 +131,9 @@ def _rate(before: int | None, now: int | None, passed_s: float) -> float | None:
 
 def changes(before: Observation, now: Observation) -> Iterator[str]:
     """Yield the events between two observations, as text."""
-    old = before.leader
-    new = now.leader
-    if (old.node_id if old else None, old.term if old else 0) != (new.node_id if new else None, new.term if new else 0):
-        yield f"node {new.node_id} leads term {new.term}" if new is not None else f"no leader (latest term {now.term})"
+    if _leadership(before) != _leadership(now):
+        leader = now.leader
+        yield f"node {leader.node_id} leads term {leader.term}" if leader else f"no leader (latest term {now.term})"
     for report in now.nodes:
         if report.node_id is not None:
             yield from _changes_of(report.node_id, before, now)
@@ -146,20 +146,25 @@ def changes(before: Observation, now: Observation) -> Iterator[str]:
                 yield f"alarm of node {status.node_id}: {alarm.code}: {alarm.detail}"
 
 
+def _leadership(observed: Observation) -> tuple[int, int] | None:
+    leader = observed.leader
+    return (leader.node_id, leader.term) if leader is not None else None
+
+
 def _changes_of(node: int, before: Observation, now: Observation) -> Iterator[str]:
-    was = _word(before, node)
-    is_ = _word(now, node)
+    earlier = _state(before, node)
+    state = _state(now, node)
     if before.report(node) is None:
-        yield f"node {node} is new: {is_}"
-    elif was != is_ and "leader" not in {was, is_}:
-        yield f"node {node} is {is_}, was {was}"
+        yield f"node {node} is new: {state}"
+    elif earlier != state and "leader" not in {earlier, state}:
+        yield f"node {node} is {state}, was {earlier}"
     old = before.replication(node)
     new = now.replication(node)
     if old is not None and new is not None and old.state != new.state:
         yield f"node {node} is {replication_state(new.state)}"
 
 
-def _word(observed: Observation, node: int) -> str:
+def _state(observed: Observation, node: int) -> str:
     report = observed.report(node)
     return observed.state(report) if report is not None else "unreachable"
 
