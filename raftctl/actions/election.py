@@ -26,11 +26,12 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
     campaign if it is known to be unable to win.
     """
     status = reachable_status(observed, node)
-    leads = observed.leads(node)
+    already_leads = observed.leads(node)
     if hands_over and _lacks_quorum(observed):
         pre_vote = True  # it finds out whether the silent voters run, and raises no term if they do not
-    is_forced = hands_over and not pre_vote and not leads
-    deposes = not pre_vote and observed.leader is not None and not leads
+    challenges = not pre_vote and not already_leads
+    is_forced = challenges and hands_over
+    deposes = challenges and observed.leader is not None
     asks_leader = is_forced and deposes
 
     def send() -> ActionReply:
@@ -52,14 +53,19 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
     steps = _handover_steps(observed, node) if asks_leader else _campaign_steps(observed, node, pre_vote=pre_vote)
     rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
     manner = "" if pre_vote or asks_leader else " without a pre-vote"
-    tier = Tier.SEVERE if deposes else Tier.MODERATE
+    if already_leads:
+        tier = Tier.MILD
+    elif deposes:
+        tier = Tier.SEVERE
+    else:
+        tier = Tier.MODERATE
     return Action(
         name="elect",
         what=f"start an election on node {node} of cluster {observed.cluster}{manner}",
         node=node,
         requested=requests.Elect(pre_vote),
-        tier=Tier.MILD if leads else tier,
-        has_work=not leads,
+        tier=tier,
+        has_work=not already_leads,
         cluster=observed.cluster,
         send=send,
         seen=seen,

@@ -47,7 +47,8 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
         except CtlError as error:
             failure = error
         has_moved = failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
-        if failure.outcome_unknown or session.deadline.is_over or (has_moved and not attempt):
+        is_plan_outdated = has_moved and attempt == 0
+        if failure.outcome_unknown or session.deadline.is_over or is_plan_outdated:
             raise failure
         session.output.note(f"the handover failed: {failure.message}")
         tries_again = (has_moved or failure.code in _MAY_PASS) and session.deadline.again(_PAUSE_S)

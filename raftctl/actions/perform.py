@@ -35,7 +35,9 @@ P = TypeVar("P", bound=Plan)
 _OF_THE_CLUSTER: Final = frozenset(
     {"elect", "transfer_leader", "allow_next_revert", "add_learner", "set_address", "change_voters", "remove_member"}
 )
+"""The actions whose result is about the whole cluster, whichever node replied."""
 _OF_ONE_NODE: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.REFUSED, ExitCode.DEGRADED, ExitCode.MISMATCH})
+"""The failures that say nothing about the other nodes."""
 
 
 def approve(session: Session, *plans: Plan) -> bool:
@@ -71,9 +73,12 @@ def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     """Check the caller's role on the nodes that act. For a plan without a node, check the role on the leader."""
     role = ROLES.get(plans[0].name)
     seen = session.seen
-    if role is not None and seen is not None:
-        nodes = {plan.node or (seen.view.node_id if seen.view else 0) for plan in plans}
-        check_role(session, role, [node for node in sorted(nodes) if seen.status(node) is not None], plans[0].what)
+    if role is None or seen is None:
+        return
+    default_node = seen.view.node_id if seen.view else 0
+    acting = {plan.node or default_node for plan in plans}
+    answering = [node for node in sorted(acting) if seen.status(node) is not None]
+    check_role(session, role, answering, plans[0].what)
 
 
 def _judged(session: Session, plans: Sequence[P]) -> list[P]:
@@ -164,19 +169,23 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask for one confirmation that covers all plans. The plans are of the same kind."""
-    first = max(plans, key=lambda plan: list(Tier).index(plan.tier))
-    findings = [item for plan in plans for item in plan.findings]
-    others = [plan.node or 0 for plan in plans if plan is not first]
-    question = f"{first.what}, and do the same on {node_list(others)}" if others else first.what
-    asks = first.tier is not Tier.MILD and not session.flags.yes
+    gravest = max(plans, key=lambda plan: list(Tier).index(plan.tier))
+    other_nodes = [plan.node or 0 for plan in plans if plan is not gravest]
+    question = gravest.what
+    if other_nodes:
+        question += f", and do the same on {node_list(other_nodes)}"
+
+    asks = gravest.tier is not Tier.MILD and not session.flags.yes
     if asks:
         session.output.say(session.output.tone(f"Plan: {question}", Tone.STRONG))
-        for line in (line for plan in plans for line in plan.lines):
-            session.output.say(line)
+        for plan in plans:
+            for line in plan.lines:
+                session.output.say(line)
+    findings = [item for plan in plans for item in plan.findings]
     if asks or session.flags.verbose:
         show_rules(session, findings)
     warn_of(session, findings)
-    session.confirm(first.tier, question, first.cluster)
+    session.confirm(gravest.tier, question, gravest.cluster)
 
 
 def show_rules(session: Session, findings: Sequence[Finding]) -> None:
@@ -199,7 +208,8 @@ def by_default(session: Session, observed: Observation, chosen: int) -> int:
 
 
 def warn_of(session: Session, findings: Sequence[Finding]) -> None:
-    for text in dict.fromkeys(str(item) for item in findings if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}):
+    warnings = [str(item) for item in findings if item.verdict in {Verdict.WARN, Verdict.OVERRIDDEN}]
+    for text in dict.fromkeys(warnings):
         session.output.warn(text)
 
 
@@ -231,39 +241,48 @@ def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
     Raises:
         CtlError: The first action that was refused or not observed.
     """
-    if first := [action.first for action in actions if action.first is not None]:
-        _do(session, first, _Outcome(outcome.skips, outcome.unfit))  # their results are not shown
-    results = outcome.results
+    preparations = [action.first for action in actions if action.first is not None]
+    if preparations:
+        _do(session, preparations, _Outcome(outcome.skips, outcome.unfit))  # their results are not shown
+    waiting, refused = _send_all(session, actions, outcome)
+    if waiting:
+        with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
+            _await_effects(session, waiting, outcome.results, bar)
+    if refused is None:
+        return
+    # The node says that nothing was changed, because it does not know of the earlier requests.
+    if refused.code == "precondition_failed" and (preparations or outcome.results):
+        done = "a part of the plan was carried out" if outcome.results else "the snapshot was taken"
+        message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
+        raise CtlError(refused.code, message, hint="repeat the command", status=refused.status) from refused
+    raise refused
+
+
+def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) -> tuple[list[_Sent], CtlError | None]:
+    """Send the requests until one is refused, and add to `outcome`.
+
+    Returns:
+        The requests whose effect is still to be observed, and the refusal.
+    """
     waiting: list[_Sent] = []
-    refused: CtlError | None = None
     for action in actions:
         if action.node in outcome.unfit:
             continue
         try:
-            sent = _sent(session, action)
+            sent = _send(session, action)
         except CtlError as error:
-            if action.node is not None and error.exit_code in outcome.skips:
-                outcome.unfit[action.node] = error
-                continue
-            refused = error
-            break
+            if action.node is None or error.exit_code not in outcome.skips:
+                return waiting, error
+            outcome.unfit[action.node] = error
+            continue
         if sent.reply.observed:
-            results.append(sent.reply)
+            outcome.results.append(sent.reply)
         else:
             waiting.append(sent)
-    if waiting:
-        with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
-            _see(session, waiting, results, bar)
-    # The node says that nothing was changed, because it does not know of the earlier requests.
-    if refused is not None and (first or results) and refused.code == "precondition_failed":
-        done = "a part of the plan was carried out" if results else "the snapshot was taken"
-        message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
-        raise CtlError(refused.code, message, hint="repeat the command", status=refused.status) from refused
-    if refused is not None:
-        raise refused
+    return waiting, None
 
 
-def _sent(session: Session, action: Action) -> _Sent:
+def _send(session: Session, action: Action) -> _Sent:
     try:
         return _Sent(action, action.send(), "accepted")
     except CtlError as error:
@@ -273,40 +292,59 @@ def _sent(session: Session, action: Action) -> _Sent:
         return _Sent(action, action.reply(action.node or 0, error.message, changed=True), "sent")
 
 
-def _see(session: Session, waiting: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
-    """Poll until all effects are observed.
+def _await_effects(session: Session, sent: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
+    """Poll until all effects are observed, and add each to `results`.
 
     Raises:
         CtlError: `not_observed` for the first effect that is not observed in time.
     """
-    last = ""
-    left = list(waiting)
-    while left and not session.deadline.is_over:
-        observed = session.client.observe(full_timeout_for=[one.action.node for one in left if one.action.node is not None])
-        for one in tuple(left):
-            if (detail := one.action.seen(observed)) is not None:
-                now = {"leader": observed.leader.node_id, "term": observed.leader.term} if observed.leader else {}
-                results.append(msgspec.structs.replace(one.reply, observed=True, detail=detail, **now))
-                left.remove(one)
-        if bar is not None and left:
-            show_catch_up(bar, observed, left[0].action.catches_up or 0)
-        elif bar is not None:
-            bar.finish()
-        if not session.has_timeout and any(one.action.works(observed) for one in left):
-            session.deadline.restart()
-        is_cut_short = session.deadline.is_over or any(node.is_unknown for node in observed.nodes)
-        if observed.statuses and not (last and is_cut_short):
-            last = condition(observed)
-        if left and not session.deadline.again():
+    last_state = ""
+    waiting = list(sent)
+    while waiting and not session.deadline.is_over:
+        acting = [one.action.node for one in waiting if one.action.node is not None]
+        observed = session.client.observe(full_timeout_for=acting)
+        waiting = _still_waiting(waiting, observed, results)
+        if not waiting:
             break
-    if left:
-        raise CtlError(
-            "not_observed",
-            f"the request to {left[0].action.what} was {left[0].how}, but its effect was not observed within {session.timeout_s:g} s: "
-            f"{left[0].reply.detail or 'no details'}{f' (last state: {last})' if last else ''}",
-            hint=Advice("the request may still take effect", see("status")),
-        )
+
+        if bar is not None:
+            show_catch_up(bar, observed, waiting[0].action.catches_up or 0)
+        if not session.has_timeout and any(one.action.works(observed) for one in waiting):
+            session.deadline.restart()
+        is_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
+        if observed.statuses and (is_complete or not last_state):
+            last_state = condition(observed)
+        if not session.deadline.again():
+            break
+    if waiting:
+        raise _not_observed(waiting[0], session.timeout_s, last_state)
+    if bar is not None:
+        bar.finish()
     session.changes.seen()
+
+
+def _still_waiting(waiting: Sequence[_Sent], observed: Observation, results: list[ActionReply]) -> list[_Sent]:
+    """Return the requests whose effect a poll does not show. Add the results of the others to `results`."""
+    left = []
+    for one in waiting:
+        detail = one.action.seen(observed)
+        if detail is None:
+            left.append(one)
+            continue
+        result = msgspec.structs.replace(one.reply, observed=True, detail=detail)
+        if observed.leader is not None:
+            result = msgspec.structs.replace(result, leader=observed.leader.node_id, term=observed.leader.term)
+        results.append(result)
+    return left
+
+
+def _not_observed(sent: _Sent, timeout_s: float, last_state: str) -> CtlError:
+    detail = sent.reply.detail or "no details"
+    if last_state:
+        detail += f" (last state: {last_state})"
+    request = f"the request to {sent.action.what} was {sent.how}"
+    message = f"{request}, but its effect was not observed within {timeout_s:g} s: {detail}"
+    return CtlError("not_observed", message, hint=Advice("the request may still take effect", see("status")))
 
 
 # -- showing ---------------------------------------------------------------------------------------
@@ -319,11 +357,16 @@ def _show_results(
     if not results:
         return
     not_done = [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
-    order = {action.node: at for at, action in enumerate(actions)} if not not_done else {}
-    rows = sorted((*results, *not_done), key=lambda row: (order.get(row.node, 0), row.node))
+    if not_done:
+        rows = sorted((*results, *not_done), key=lambda row: row.node)
+    else:
+        position = {action.node: at for at, action in enumerate(actions)}
+        rows = sorted(results, key=lambda row: (position.get(row.node, 0), row.node))
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
-    prose = session.output.prose
-    lines = [prose(f"node {row.node}: {printable(row.detail)}" if row in not_done else _result_line(row)) for row in rows]
+    lines = []
+    for row in rows:
+        text = f"node {row.node}: {printable(row.detail)}" if row in not_done else _result_line(row)
+        lines.append(session.output.prose(text))
     names = [row.node for row in rows if row not in not_done]
     session.output.show_one_or_more("action", data, list(dict.fromkeys(lines)), names=names)
 
@@ -351,21 +394,26 @@ def sentence(reply: ActionReply) -> str:
 def _effect_text(reply: ActionReply) -> str | None:
     """Return a sentence if `effective` says more than `detail`."""
     effective = reply.effective
+    requested = reply.requested
     acked = effective.get("acked_by")
     if reply.action == "heartbeat" and isinstance(acked, list):
-        text = f"acknowledged by {node_list(acked)}" if acked else "acknowledged by no other node"
-        silent = effective.get("not_acked_by")
-        return f"{text}, not by {listed(silent)}" if isinstance(silent, list) and silent else text
+        return _acknowledgements(acked, effective.get("not_acked_by"))
+    if reply.action == "set_address" and {"id", "raft", "management"} <= requested.keys():
+        return f"node {requested['id']} has the addresses {requested['raft']} and {requested['management']}"
     voters = effective.get("voters")
     learners = effective.get("learners")
-    if reply.action == "set_address" and {"id", "raft", "management"} <= reply.requested.keys():
-        moved = reply.requested
-        return f"node {moved['id']} has the addresses {moved['raft']} and {moved['management']}"
     if isinstance(voters, list) and isinstance(learners, list):
         return are("voter", voters) + (f"; {are('learner', learners)}" if learners else "")
     if reply.action == "runtime_config" and effective:
         return ", ".join(f"{name} {'on' if value else 'off'}" for name, value in effective.items())
     return None
+
+
+def _acknowledgements(acked: list[int], silent: object) -> str:
+    text = f"acknowledged by {node_list(acked)}" if acked else "acknowledged by no other node"
+    if isinstance(silent, list) and silent:
+        text += f", not by {listed(silent)}"
+    return text
 
 
 def print_plans(session: Session, plans: Sequence[Plan], names: Sequence[object] = ()) -> None:
@@ -374,7 +422,8 @@ def print_plans(session: Session, plans: Sequence[Plan], names: Sequence[object]
     view: list[Part] = []
     for plan in plans:
         view += [Cell(f"Plan: {plan.what}", Tone.STRONG), *plan.lines]
-        view += ["", rules_table(plan.findings)] if plan.findings else []
+        if plan.findings:
+            view += ["", rules_table(plan.findings)]
     view.append("Nothing was done: --dry-run.")
     names = names or [plan.node for plan in plans if plan.node is not None]
     session.output.show("plan", data[0] if len(data) == 1 else {"items": data}, view, items=data, names=names)

@@ -40,10 +40,10 @@ from raftctl.text import human_seconds, listed, printable
 
 
 def foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
-    """Return the refusals that are certain, so that the operator is not asked in vain. With `--yes` the
-    node decides.
-    """
-    return [] if session.flags.yes and not session.flags.dry_run else foreseen_refusals(observed, status, pre_vote=pre_vote)
+    """Return the refusals that are certain, so that the operator is not asked in vain. With `--yes` the node decides."""
+    if session.flags.yes and not session.flags.dry_run:
+        return []
+    return foreseen_refusals(observed, status, pre_vote=pre_vote)
 
 
 @contextmanager
@@ -60,14 +60,15 @@ def explaining_blank(observed: Observation, status: NodeStatus) -> Iterator[None
 
 def heartbeat(session: Session, observed: Observation) -> Action:
     leader = leader_of(session, observed)
-    since_s = wait_s(session)
+    recent_s = wait_s(session)
 
     def seen(after: Observation) -> str | None:
-        now = after.leader
+        if after.leader is None:
+            return None
         ages_ms = {node: target.last_ack_ms_ago for node, target in after.targets.items()}
-        acked = [node for node, age_ms in ages_ms.items() if age_ms is not None and age_ms < since_s * 1000]
-        enough = now is not None and len({*acked, now.node_id} & {*after.membership.voters}) >= after.quorum.needed
-        return f"acknowledged by {listed(acked)}" if enough else None
+        acked = [node for node, age_ms in ages_ms.items() if age_ms is not None and age_ms < recent_s * 1000]
+        voters = {*acked, after.leader.node_id} & {*after.membership.voters}
+        return f"acknowledged by {listed(acked)}" if len(voters) >= after.quorum.needed else None
 
     return Action(
         name="heartbeat",
@@ -93,8 +94,13 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
 
     def seen(after: Observation) -> str | None:
         status = after.status(node)
-        end = index_of(status.snapshot) if status is not None else 0
-        return f"snapshot up to {end}" if status is not None and end >= applied else None
+        if status is None or index_of(status.snapshot) < applied:
+            return None
+        return f"snapshot up to {index_of(status.snapshot)}"
+
+    def is_building(after: Observation) -> bool:
+        status = after.status(node)
+        return status is not None and status.building_snapshot
 
     return Action(
         name="snapshot",
@@ -105,7 +111,7 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
         cluster=observed.cluster,
         send=send,
         seen=seen,
-        works=lambda after: (status := after.status(node)) is not None and status.building_snapshot,
+        works=is_building,
         has_work=seen(observed) is None,
         findings=snapshot_rules(observed, before) if session.flags.dry_run else (),  # otherwise the node decides
         steps=[f"node {node} takes a snapshot of all applied entries (now up to entry {applied})"],
@@ -141,12 +147,23 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         findings=transfer_rules(observed, to),
         steps=steps,
     )
-    if leader is None or leader.node_id != to:
-        return action
-    text = f"node {to} already leads term {leader.term}"  # so no request is sent
-    reply = replace(action.reply(to, text), observed=True, leader=to, term=leader.term)
-    steps = [f"{text}: nothing to do"]
-    return replace(action, tier=Tier.MILD, has_work=False, send=lambda: reply, seen=lambda _after: text, steps=steps)
+    if leader is not None and leader.node_id == to:
+        return _already_leads(action, leader)
+    return action
+
+
+def _already_leads(transfer: Action, leader: NodeStatus) -> Action:
+    """Return the transfer to the present leader, which sends no request."""
+    text = f"node {leader.node_id} already leads term {leader.term}"
+    reply = replace(transfer.reply(leader.node_id, text), observed=True, leader=leader.node_id, term=leader.term)
+    return replace(
+        transfer,
+        tier=Tier.MILD,
+        has_work=False,
+        send=lambda: reply,
+        seen=lambda _after: text,
+        steps=[f"{text}: nothing to do"],
+    )
 
 
 def allow_next_revert(session: Session, observed: Observation, to: int, *, allow: bool, ttl_s: float) -> Action:
@@ -156,7 +173,9 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
     """
     leader = leader_of(session, observed)
     check_member(observed, to)
-    how_long = f"for {human_seconds(ttl_s)}" if ttl_s else "until the permission is used"
+
+    def send() -> ActionReply:
+        return session.engine.allow_next_revert(to, allow=allow, ttl_s=ttl_s if allow else 0.0, expect=expectation(leader))
 
     def seen(after: Observation) -> str | None:
         target = after.replication(to)
@@ -164,38 +183,40 @@ def allow_next_revert(session: Session, observed: Observation, to: int, *, allow
             return None
         return f"node {to} may rejoin once with less data" if allow else f"node {to} may not rejoin with less data"
 
-    steps: list[Hint] = [f"the leader accepts node {to} once with less data than it has acknowledged, {how_long}"]
+    steps: list[Hint]
     if allow:
-        steps.append(f"the permission also ends when node {to} acknowledges a new entry, or when the leader changes")
-        steps.append(
-            Advice("for a wiped voter this alone is not safe", "to rebuild the node safely", Command("rejoin-node", to))
-        )
+        what = f"allow node {to} of cluster {observed.cluster} to rejoin with less data"
+        how_long = f"for {human_seconds(ttl_s)}" if ttl_s else "until the permission is used"
+        steps = [
+            f"the leader accepts node {to} once with less data than it has acknowledged, {how_long}",
+            f"the permission also ends when node {to} acknowledges a new entry, or when the leader changes",
+            Advice("for a wiped voter this alone is not safe", "to rebuild the node safely", Command("rejoin-node", to)),
+        ]
+    else:
+        what = f"revoke the permission of node {to} of cluster {observed.cluster} to rejoin with less data"
+        steps = [f"the leader fences node {to} if it returns with less data than it acknowledged"]
     return Action(
         name="allow_next_revert",
-        what=f"allow node {to} of cluster {observed.cluster} to rejoin with less data"
-        if allow
-        else f"revoke the permission of node {to} of cluster {observed.cluster} to rejoin with less data",
+        what=what,
         node=observed.leader_id,
         requested=requests.AllowNextRevert(to, allow, round(ttl_s * 1000)),
         tier=Tier.SEVERE if allow else Tier.MILD,
         has_work=seen(observed) is None,
         cluster=observed.cluster,
-        send=lambda: session.engine.allow_next_revert(
-            to, allow=allow, ttl_s=ttl_s if allow else 0.0, expect=expectation(leader)
-        ),
+        send=send,
         seen=seen,
         findings=revert_rules(observed, to, allow=allow),
-        steps=steps if allow else [f"the leader fences node {to} if it returns with less data than it acknowledged"],
+        steps=steps,
     )
 
 
 def start_engine(session: Session, observed: Observation, node: int, run: RunSummary | None) -> Action:
     """Start a stopped engine. `run` is the runbook run that the cluster knows of, which may have stopped the engine."""
     status = reachable_status(observed, node)
-    holder = run if run is not None and node in run.nodes and status.stopped else None
-    text = "no run is using the node" if holder is None else printable(holder.text)
-    wanted = "the engine was not stopped by a run"
-    starts = [f"node {node} starts its engine with the data that it has", *ended_drains(observed, [node])]
+    if status.stopped:
+        steps = [f"node {node} starts its engine with the data that it has", *ended_drains(observed, [node])]
+    else:
+        steps = [f"the engine of node {node} is already running"]
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
@@ -211,9 +232,16 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
         cluster=observed.cluster,
         send=lambda: session.engine.start_raft(node),
         seen=seen,
-        findings=[finding("no-lock", holder is None, text, wanted, hint=see("doctor"), overridable=True)],
-        steps=starts if status.stopped else [f"the engine of node {node} is already running"],
+        findings=[_not_stopped_by(run, status)],
+        steps=steps,
     )
+
+
+def _not_stopped_by(run: RunSummary | None, status: NodeStatus) -> Finding:
+    holder = run if run is not None and status.node_id in run.nodes and status.stopped else None
+    measured = "no run is using the node" if holder is None else printable(holder.text)
+    wanted = "the engine was not stopped by a run"
+    return finding("no-lock", holder is None, measured, wanted, hint=see("doctor"), overridable=True)
 
 
 def leader_of(session: Session, observed: Observation) -> NodeStatus | None:
@@ -232,12 +260,14 @@ def left_out(observed: Observation, later: Command) -> list[LeftOut]:
     """Return the members that `--all` includes but that are unfit. `later` is the command to repeat for each such
     member, without `--node`.
     """
-    out = []
+    unfit = []
     for report in observed.nodes:
         node = report.node_id
-        if node is not None and observed.role(node) != Role.NONE and (why := why_unfit(observed, report)):
-            out.append(LeftOut(node, f"node {node} {why}", later.with_options(node=node)))
-    return out
+        if node is None or observed.role(node) == Role.NONE:
+            continue
+        if why := why_unfit(observed, report):
+            unfit.append(LeftOut(node, f"node {node} {why}", later.with_options(node=node)))
+    return unfit
 
 
 def reachable_status(observed: Observation, node: int) -> NodeStatus:
