@@ -50,11 +50,9 @@ class Summary(NamedTuple):
         about = self.about
         keys = f"state of {printable(about.state_machine)}" if self.keys is None else counted(self.keys, "key")
         taken_at = printable(about.taken_at).replace("T", " ").split(".")[0].rstrip("Z") + "Z"
-        holds = (
-            f"holds every write acknowledged before {taken_at}"
-            if about.current
-            else f"taken {taken_at}, may lack recent writes"
-        )
+        holds = f"holds every write acknowledged before {taken_at}"
+        if not about.current:
+            holds = f"taken {taken_at}, may lack recent writes"
         if about.committed not in {None, about.last_log_id}:
             holds += ", and may hold writes that were never committed"
         if about.left_out is not None:
@@ -141,7 +139,8 @@ class BackupFile:
     def read_to_the_end(self) -> Summary:
         """Check everything that was not read yet."""
         with damage_named(self._name):
-            for _ in self._key_blocks() if self.has_keys else self._reader.chunks():
+            rest = self._key_blocks() if self.has_keys else self._reader.chunks()
+            for _ in rest:
                 pass
         return self.summary
 
@@ -160,13 +159,20 @@ def damage_named(name: str) -> Iterator[None]:
         hint = "use the version that wrote this backup, or a later one"
         raise CtlError("newer_format", f"{name}: {error.message}", hint=hint) from error
     except StorageError as error:
-        where = "" if error.offset is None else f" (byte {error.offset}{' of its snapshot' * (error.path != name)})"
-        what = (
-            f"{name} is {error.message}" if error.message == "not a backup" else f"{name} is damaged: {error.message}{where}"
-        )
-        raise CtlError("damaged", what, hint=error.hint or "use another backup") from error
+        raise CtlError("damaged", _damage_text(name, error), hint=error.hint or "use another backup") from error
     except OSError as error:
         raise CtlError("damaged", f"{name} cannot be read: {error.strerror}", hint="use another backup") from error
+
+
+def _damage_text(name: str, error: StorageError) -> str:
+    if error.message == "not a backup":
+        return f"{name} is not a backup"
+    text = f"{name} is damaged: {error.message}"
+    if error.offset is None:
+        return text
+    if error.path == name:
+        return f"{text} (byte {error.offset})"
+    return f"{text} (byte {error.offset} of its snapshot)"
 
 
 def require_file(path: Path) -> None:

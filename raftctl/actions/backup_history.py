@@ -50,13 +50,15 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
     committed = about.committed.index
     if any(status.cluster_id == about.cluster_id for status in statuses):
         return History(confirmed=committed, possible=last.index, newer=committed, shared=committed)
-    continued = next(filter(None, (status.continues.get(about.cluster_id) for status in statuses)), None)
+    ends = [status.continues.get(about.cluster_id) for status in statuses]
+    continued = next((end for end in ends if end is not None), None)
     if continued is None:
         note = "the cluster does not know whether it was recovered from this disk, so the two logs cannot be compared"
         return History(confirmed=0 if replays else committed, possible=last.index, newer=committed, shared=0, note=note)
     common = _common_index(about, continued)
     confirmed = max(committed, common)
-    disk, cluster = (f"entry {end.index} of term {end.term}" for end in (last, continued))
+    disk = f"entry {last.index} of term {last.term}"
+    cluster = f"entry {continued.index} of term {continued.term}"
     if (last.term, last.index) <= (continued.term, continued.index):
         note = f"the cluster has every committed write of the disk: it continues from {cluster}, and the disk ends at {disk}"
         return History(confirmed, possible=confirmed, newer=confirmed, shared=0, applied=last.index, note=note)

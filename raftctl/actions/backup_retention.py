@@ -13,7 +13,7 @@ Source: the names of the options and their meaning together follow restic's `--k
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,14 +54,19 @@ class Retention(NamedTuple):
         recent = {each.path for each in self._recent(stored, saved, now)}
         if not self.is_limited or len(stored) <= (self.latest or 0) or len(recent) == len(stored):
             return []
-        kept = {saved, *recent}
-        for places, candidates in ((self.latest or 0, stored), (1, [each for each in stored if each.about.current])):
-            missing = places
+
+        def latest(candidates: Sequence[Stored], count: int) -> Iterator[Path]:
+            """Yield the files from the latest backwards, until `count` of them were intact."""
+            intact = 0
             for each in reversed(candidates):
-                if not missing:
-                    break
-                kept.add(each.path)
-                missing -= each.path == saved or is_intact(each.path)
+                if intact == count:
+                    return
+                yield each.path
+                if each.path == saved or is_intact(each.path):
+                    intact += 1
+
+        current = [each for each in stored if each.about.current]
+        kept = {saved, *recent, *latest(stored, self.latest or 0), *latest(current, 1)}
         return [each.path for each in stored if each.path not in kept]
 
     def _recent(self, stored: Sequence[Stored], saved: Path, now: dt.datetime) -> Sequence[Stored]:
@@ -70,13 +75,15 @@ class Retention(NamedTuple):
             return []
         dates = [_time(each.about.taken_at) for each in stored]
         # If this machine's clock is ahead, it must not make all other backups look old.
-        now = min([now, *(date for each, date in zip(stored, dates, strict=True) if date and each.path == saved)])
+        for each, date in zip(stored, dates, strict=True):
+            if each.path == saved and date is not None:
+                now = min(now, date)
         first = len(stored)
-        following = now
+        believed = now
         for position, date in reversed(list(enumerate(dates))):
             if date is not None and date <= now:  # a backup dated in the future takes the date of the next one
-                following = date
-            if date is None or (now - following).total_seconds() <= self.within_s:
+                believed = date
+            if date is None or (now - believed).total_seconds() <= self.within_s:
                 first = position
         return stored[first:]
 

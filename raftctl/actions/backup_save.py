@@ -51,9 +51,22 @@ _RECORD_TRIES: Final = 20
 _NO_QUORUM: Final = frozenset({"no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"})
 _LOST: Final = frozenset(
     {
-        *("backup_not_found", "busy", "unreachable", "raft_stopped", "recovering", "blank", "shutting_down", "fatal"),
-        *("storage_failed", "snapshot_deferred", "overloaded", "too_many_connections", "reply_lost", "not_found"),
-        *("range_not_satisfiable", "not_an_endpoint"),
+        "backup_not_found",
+        "blank",
+        "busy",
+        "fatal",
+        "not_an_endpoint",
+        "not_found",
+        "overloaded",
+        "raft_stopped",
+        "range_not_satisfiable",
+        "recovering",
+        "reply_lost",
+        "shutting_down",
+        "snapshot_deferred",
+        "storage_failed",
+        "too_many_connections",
+        "unreachable",
     }
 )
 """Errors after which another node may still be able to make the backup."""
@@ -173,9 +186,10 @@ class Saver:
             for path in target.damaged:
                 self._session.output.warn(f"{printable(str(path))} is damaged, and does not count towards --keep")
         node = self._chosen(observed) if self._session.flags.dry_run else self._node
+        of_node = f" of node {node}" if node else ""
         return SavePlan(
             name="save_backup",
-            what=f"save a backup{f' of node {node}' if node else ''} to {printable(written)}",
+            what=f"save a backup{of_node} to {printable(written)}",
             cluster=observed.cluster,
             tier=Tier.MILD,  # the command runs unattended, and deletes files only after a verified backup
             node=node,
@@ -216,7 +230,15 @@ class Saver:
         recording = record(self._session, summary, str(final.absolute()))
         removed, others = self._pruned(target, about, final, plan, [] if recording.failure else plan.removed)
         return Saved(
-            source.node, summary, final, recording, removed, others, target.damaged, is_resumed, about.current and has_all
+            node=source.node,
+            summary=summary,
+            path=final,
+            recording=recording,
+            removed=removed,
+            others=others,
+            damaged=target.damaged,
+            resumed=is_resumed,
+            up_to_date=about.current and has_all,
         )
 
     def _completed(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
@@ -249,7 +271,7 @@ class Saver:
         for path in target.parts(observed.cluster):
             about = described(path)
             part = PartFile(path)
-            source = None if about is None or not about.id else self._resumable_source(about, part.size, observed)
+            source = self._resumable_source(about, part.size, observed) if about is not None and about.id else None
             if source is not None:
                 self._session.output.note(f"resuming {printable(str(path))}")
                 return part, source
@@ -258,16 +280,24 @@ class Saver:
         return None
 
     def _resumable_source(self, about: BackupDescription, size: int, observed: Observation) -> Source | None:
-        view = observed.view
-        is_wanted = self._node in {None, about.node_id} and (about.current or self._stale)
-        is_wanted &= about.left_out is None or self._skip_damaged
-        if not is_wanted or view is None or view.cluster_id != about.cluster_id or observed.status(about.node_id) is None:
+        if not self._is_as_asked(about):
+            return None
+        is_of_cluster = observed.view is not None and observed.view.cluster_id == about.cluster_id
+        if not is_of_cluster or observed.status(about.node_id) is None:
             return None
         try:
             first = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
         except CtlError:
             return None
         return Source(about.node_id, about.id, first, about)
+
+    def _is_as_asked(self, about: BackupDescription) -> bool:
+        """Return whether the options of this command allow a backup that an earlier command began."""
+        if self._node is not None and self._node != about.node_id:
+            return False
+        if not about.current and not self._stale:
+            return False
+        return about.left_out is None or self._skip_damaged
 
     def _part_for(self, target: Target, source: Source) -> PartFile:
         part = None
@@ -350,13 +380,13 @@ class Saver:
             try:
                 return self._made_by(node)
             except CtlError as error:
-                if error.code in _NO_QUORUM and time.monotonic() >= gives_up_at:
-                    hint = "to save the data of one node without a quorum, add --stale"
-                    raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
-                if error.code not in _LOST | _NO_QUORUM:
-                    raise
                 if error.code in _LOST:
                     self._next_node(node, error)
+                elif error.code not in _NO_QUORUM:
+                    raise
+                elif time.monotonic() >= gives_up_at:
+                    hint = "to save the data of one node without a quorum, add --stale"
+                    raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
                 if error.code != "busy" and not self._session.deadline.again(every_s=0.5):
                     raise
             observed = self._session.observe()
@@ -473,11 +503,9 @@ class Saver:
             except CtlError as error:
                 tries += 1
                 if self._session.deadline.is_over:
-                    raise CtlError(
-                        "out_of_time",
-                        f"{begin} of {'' if part.sha256 else 'about '}{part.size_bytes} bytes were fetched before the timeout",
-                        hint="repeat the command to resume the download",
-                    ) from error
+                    size = f"{part.size_bytes}" if part.sha256 else f"about {part.size_bytes}"
+                    message = f"{begin} of {size} bytes were fetched before the timeout"
+                    raise CtlError("out_of_time", message, hint="repeat the command to resume the download") from error
                 if error.code != "unreachable" or tries == _SAME_NODE_TRIES:
                     raise
                 count = FIRST_BYTES
@@ -551,11 +579,13 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
                     f"this backup was not recorded, because a newer one already is: entry {known.last_log_id.index}, {printable(known.path)}"
                 )
                 return Recording(is_recorded=False)
-            value, request_id = encode_record(mine), secrets.token_hex(16)
+            request_id = secrets.token_hex(16)
+            value = encode_record(mine)
             session.client.kv_put(RECORD_KEY, value, revision=revision, create=revision is None, request_id=request_id)
         except CtlError as error:
             why = error.message
-            if not (error.is_transient or error.code == "precondition_failed") or not session.deadline.again(every_s=0.5):
+            may_pass = error.is_transient or error.code == "precondition_failed"
+            if not may_pass or not session.deadline.again(every_s=0.5):
                 break
         else:
             session.changes.seen()

@@ -125,7 +125,10 @@ class Target:
         """
         found = self.backups(cluster)
         stored = found.pop(cluster_id, [])
-        forgotten = [each.path for other, some in found.items() if forget and other.startswith(forget) for each in some]
+        forgotten = []
+        for other, backups in found.items():
+            if forget and other.startswith(forget):
+                forgotten += [each.path for each in backups]
         return [*self._expired(stored, keep, saved, current=current), *forgotten]
 
     def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
@@ -278,7 +281,7 @@ class PartFile:
             while view:
                 count = os.pwrite(self._descriptor, view[: WRITE_BEHIND_BYTES - self._unwritten], self.size)
                 view = view[count:]
-                self.size = self.size + count
+                self.size += count
                 self._unwritten = (self._unwritten + count) % WRITE_BEHIND_BYTES
                 if not self._unwritten:
                     write_behind(self._descriptor)

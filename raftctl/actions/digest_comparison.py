@@ -9,7 +9,7 @@ a node can only differ from nodes with the same program.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from statistics import multimode
 from typing import Any, Final
 
@@ -44,12 +44,11 @@ Answers = Mapping[int, DigestReply | CtlError]
 def outvoted(replies: Mapping[int, DigestReply]) -> list[int]:
     """Return the nodes whose digest is not the single most common one among the nodes with the same program."""
 
-    def usual(own: DigestReply) -> list[str]:
-        return multimode(
-            reply.digest for reply in replies.values() if reply.is_comparable(own) or reply.digest == own.digest
-        )
+    def most_common_beside(own: DigestReply) -> list[str]:
+        peers = [reply for reply in replies.values() if reply.is_comparable(own) or reply.digest == own.digest]
+        return multimode(reply.digest for reply in peers)
 
-    return [node for node, reply in replies.items() if usual(reply) != [reply.digest]]
+    return [node for node, reply in replies.items() if most_common_beside(reply) != [reply.digest]]
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,12 +67,16 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     damaged: Mapping[int, Hint]
 
     @property
+    def _replies(self) -> dict[int, DigestReply]:
+        return {node: reply for node, reply in self.answers.items() if isinstance(reply, DigestReply)}
+
+    @property
     def digests(self) -> dict[int, str]:
-        return {node: reply.digest for node, reply in self.answers.items() if isinstance(reply, DigestReply)}
+        return {node: reply.digest for node, reply in self._replies.items()}
 
     @property
     def is_etcd(self) -> bool:
-        return any(isinstance(reply, DigestReply) and reply.algorithm == "crc32c" for reply in self.answers.values())
+        return any(reply.algorithm == "crc32c" for reply in self._replies.values())
 
     @property
     def common(self) -> str | None:
@@ -84,12 +87,12 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def differing(self) -> list[int]:
         """The nodes whose digest differs from that of most nodes that run the same program. In a tie, all differ."""
-        return outvoted({node: reply for node, reply in self.answers.items() if isinstance(reply, DigestReply)})
+        return outvoted(self._replies)
 
     @property
     def attributes(self) -> list[str]:
         """The attributes of a replicated class that differ between nodes with the same program."""
-        replies = [reply for reply in self.answers.values() if isinstance(reply, DigestReply)]
+        replies = self._replies.values()
         groups = [[other.parts for other in replies if other.program == reply.program] for reply in replies]
         return sorted({name for group in groups for name in differing_parts(group)})
 
@@ -129,13 +132,9 @@ def compare(session: Session, at: int | None) -> Comparison:
             entry.
     """
     observed = session.observe(full_timeout_for=ALL_NODES)
-    members = observed.membership.members
-    if observed.is_etcd and observed.membership.learners:
-        members = sorted(observed.membership.voters)
-        session.output.note(
-            f"{node_list(observed.membership.learners, 'is', 'are')} skipped, because etcd cannot hash the data of a learner"
-        )
-    down = {node: CtlError("unreachable", f"node {node} {why}") for node in members if (why := _why_skipped(observed, node))}
+    members = _hashable_members(session, observed)
+    reasons = {node: _why_skipped(observed, node) for node in members}
+    down = {node: CtlError("unreachable", f"node {node} {why}") for node, why in reasons.items() if why}
     asked = [node for node in members if node not in down]
     _note_stalls(session, observed, asked)
 
@@ -146,27 +145,45 @@ def compare(session: Session, at: int | None) -> Comparison:
     if at is not None:
         return compared(_at(session, asked, at), at, marked=False)
     can_mark = not session.flags.dry_run and observed.leader is not None
-    rounds = ROUNDS_MAX if observed.is_etcd or not can_mark else int(_is_at_rest(observed, asked))
+    rounds = _rounds_without_mark(observed, asked, can_mark=can_mark)
     answers, index = _at_rest(session, asked, rounds)
-    if index is None and can_mark:
-        try:
-            answers, index = _at_a_mark(session, asked)
-        except CtlError as error:
-            if error.exit_code is not ExitCode.AUTH:
-                raise
-            answers, index = _at_rest(session, asked, ROUNDS_MAX - rounds)  # this client may only read
-            if index is None:
-                raise
-        else:
-            return compared(answers, index, marked=True)
-    if index is None:
-        raise CtlError(
-            "not_observed",
-            "the nodes are at different log entries, and the entry that marks a common position cannot be written "
-            + ("in a dry run" if session.flags.dry_run else "without a leader"),
-            hint=Advice("see their positions", Command("status")),
-        )
-    return compared(answers, index, marked=False)
+    if index is not None:
+        return compared(answers, index, marked=False)
+    if not can_mark:
+        raise _no_common_entry(dry_run=session.flags.dry_run)
+
+    try:
+        answers, index = _at_a_mark(session, asked)
+    except CtlError as error:
+        if error.exit_code is not ExitCode.AUTH:
+            raise
+        answers, index = _at_rest(session, asked, ROUNDS_MAX - rounds)  # this client may only read
+        if index is None:
+            raise
+        return compared(answers, index, marked=False)
+    return compared(answers, index, marked=True)
+
+
+def _hashable_members(session: Session, observed: Observation) -> Collection[int]:
+    membership = observed.membership
+    if not observed.is_etcd or not membership.learners:
+        return membership.members
+    learners_are = node_list(membership.learners, "is", "are")
+    session.output.note(f"{learners_are} skipped, because etcd cannot hash the data of a learner")
+    return sorted(membership.voters)
+
+
+def _rounds_without_mark(observed: Observation, nodes: Sequence[int], *, can_mark: bool) -> int:
+    """Return how often to ask for the present digests, in the hope that the nodes are at the same entry."""
+    if observed.is_etcd or not can_mark:
+        return ROUNDS_MAX
+    return 1 if _is_at_rest(observed, nodes) else 0
+
+
+def _no_common_entry(*, dry_run: bool) -> CtlError:
+    when = "in a dry run" if dry_run else "without a leader"
+    message = f"the nodes are at different log entries, and the entry that marks a common position cannot be written {when}"
+    return CtlError("not_observed", message, hint=Advice("see their positions", Command("status")))
 
 
 def _note_stalls(session: Session, observed: Observation, asked: Sequence[int]) -> None:
@@ -197,10 +214,12 @@ def _why_skipped(observed: Observation, node: int) -> str:
     """Return why a node is not asked, or an empty string. A node that has halted would never reach the entry."""
     report = observed.report(node)
     status = observed.status(node)
-    if status and status.is_damaged and status.out_of_service and index_of(status.applied) < index_of(status.committed):
-        return "is out of service, and has not applied its log"
-    if status and status.has_alarm("snapshot_rejected") and observed.stall(node):
-        return "is behind, and cannot install the leader's snapshot (alarm snapshot_rejected)"
+    if status is not None:
+        has_unapplied = index_of(status.applied) < index_of(status.committed)
+        if status.is_damaged and status.out_of_service and has_unapplied:
+            return "is out of service, and has not applied its log"
+        if status.has_alarm("snapshot_rejected") and observed.stall(node):
+            return "is behind, and cannot install the leader's snapshot (alarm snapshot_rejected)"
     if report is not None and report.is_unknown and report.error is not None:
         return f"was not polled: {report.error.detail}"
     return "does not answer, or its engine is stopped" if node in observed.down else ""
@@ -253,7 +272,8 @@ def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
             continue
         session.output.note(f"writes are in progress; comparing at entry {mark.log_id.index}")
         answers = _at(session, nodes, mark.log_id.index)
-        if left == 0 or "digest_not_available" not in {one.code for one in answers.values() if isinstance(one, CtlError)}:
+        errors = {one.code for one in answers.values() if isinstance(one, CtlError)}
+        if left == 0 or "digest_not_available" not in errors:
             return answers, mark.log_id.index
 
 
@@ -261,12 +281,10 @@ def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
 
 
 def comparison_data(verdict: Comparison) -> dict[str, Any]:
-    """Return the JSON data. `equal` is about the nodes that answered. It is null if none answered, or
-    if the nodes run different programs.
-    """
+    """Return the JSON data."""
     return {
         "cluster": verdict.cluster,
-        "equal": False if verdict.differing else (bool(verdict.digests) and not verdict.not_comparable) or None,
+        "equal": _are_equal(verdict),
         "complete": not (verdict.missing or verdict.not_comparable),
         "index": verdict.index or None,
         "digest": None if verdict.is_tied else verdict.common,
@@ -279,6 +297,15 @@ def comparison_data(verdict: Comparison) -> dict[str, Any]:
     }
 
 
+def _are_equal(verdict: Comparison) -> bool | None:
+    """Return whether the nodes that answered are equal, or None if none answered or they run different programs."""
+    if verdict.differing:
+        return False
+    if not verdict.digests or verdict.not_comparable:
+        return None
+    return True
+
+
 def _row(node: int, reply: DigestReply | CtlError) -> dict[str, Any]:
     if isinstance(reply, CtlError):
         return {"node": node, "index": None, "digest": None, "error": {"code": reply.code, "detail": reply.message}}
@@ -286,7 +313,16 @@ def _row(node: int, reply: DigestReply | CtlError) -> dict[str, Any]:
 
 
 def view_of(verdict: Comparison) -> list[Part]:
-    """Return the output for people: one row per node, and a sentence."""
+    """Return the output for people: one row per node, a sentence, and what to do."""
+    view: list[Part] = [_table(verdict), "", Cell(*_sentence(verdict))]
+    if (advice := _advice(verdict)) is not None:
+        view.append(Labelled("  ", advice))
+    for node, fix in verdict.damaged.items():
+        view += [Cell(f"DAMAGED: node {node} reports damage in its data", Tone.BAD), Labelled("  ", fix)]
+    return view
+
+
+def _table(verdict: Comparison) -> Table:
     rows: list[list[Cell | str]] = []
     for node, reply in sorted(verdict.answers.items()):
         if isinstance(reply, CtlError):
@@ -296,26 +332,27 @@ def view_of(verdict: Comparison) -> list[Part]:
         else:
             differs = node in verdict.differing
             rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.BAD if differs else Tone.GOOD), ""])
-    titles = ("REVISION", "HASH-COMPACTED REVISION") if verdict.is_etcd else ("ENTRY", "SHA-256 OF THE STATE MACHINE")
+    index_title = "REVISION" if verdict.is_etcd else "ENTRY"
+    digest_title = "HASH-COMPACTED REVISION" if verdict.is_etcd else "SHA-256 OF THE STATE MACHINE"
     # the sentence names the entry too, whose index has 14 digits after a restore
-    columns = [Column("NODE", right=True), Column(titles[0], right=True, spare=1), Column(titles[1])]
-    columns += [Column("NOTE", below=True)] if verdict.missing or verdict.not_comparable else []
-    table = Table(columns, [row[: len(columns)] for row in rows])
-    view: list[Part] = [table, "", Cell(*_sentence(verdict))]
+    columns = [Column("NODE", right=True), Column(index_title, right=True, spare=1), Column(digest_title)]
+    if verdict.missing or verdict.not_comparable:
+        columns.append(Column("NOTE", below=True))
+    return Table(columns, [row[: len(columns)] for row in rows])
+
+
+def _advice(verdict: Comparison) -> Advice | None:
     programs = [reply.program for reply in verdict.answers.values() if isinstance(reply, DigestReply)]
     if verdict.differing and any(map(hashes_own_snapshot, programs)):
-        view.append(Labelled("  ", Advice(ENCODING_CAUSE, SUPPLY_DIGEST)))
-    elif verdict.is_tied:
-        view.append(Labelled("  ", Advice("rebuild no node until you know which data is right: docs/rejoin.md#the-source")))
-    elif verdict.differing:
-        view.append(
-            Labelled("  ", Advice(f"to rebuild node {verdict.differing[0]}", Command("rejoin-node", verdict.differing[0])))
-        )
-    elif verdict.not_comparable:
-        view.append(Labelled("  ", Advice("once all nodes run the same version", Command("verify digest"))))
-    for node, fix in verdict.damaged.items():
-        view += [Cell(f"DAMAGED: node {node} reports damage in its data", Tone.BAD), Labelled("  ", fix)]
-    return view
+        return Advice(ENCODING_CAUSE, SUPPLY_DIGEST)
+    if verdict.is_tied:
+        return Advice("rebuild no node until you know which data is right: docs/rejoin.md#the-source")
+    if verdict.differing:
+        node = verdict.differing[0]
+        return Advice(f"to rebuild node {node}", Command("rejoin-node", node))
+    if verdict.not_comparable:
+        return Advice("once all nodes run the same version", Command("verify digest"))
+    return None
 
 
 def _sentence(verdict: Comparison) -> tuple[str, Tone]:
@@ -332,8 +369,13 @@ def _sentence(verdict: Comparison) -> tuple[str, Tone]:
         )
     if verdict.missing:
         known = list(verdict.digests)
-        have = f"{len(known)} of {len(verdict.answers)} nodes are equal at {place}"
-        if len(known) < 2:
-            have = f"only node {known[0]} returned a digest" if known else "no node returned a digest"
-        return have + (f"; {node_list(verdict.unknown)} could not be checked" if verdict.unknown else ""), Tone.WARN
+        if not known:
+            text = "no node returned a digest"
+        elif len(known) == 1:
+            text = f"only node {known[0]} returned a digest"
+        else:
+            text = f"{len(known)} of {len(verdict.answers)} nodes are equal at {place}"
+        if verdict.unknown:
+            text += f"; {node_list(verdict.unknown)} could not be checked"
+        return text, Tone.WARN
     return f"equal on all {len(verdict.digests)} nodes at {place}", Tone.GOOD

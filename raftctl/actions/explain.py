@@ -110,11 +110,9 @@ def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requeste
 
 def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     leader = observed.leader
-    effect = [
-        "nothing changes unless a quorum would vote for the node"
-        if pre_vote
-        else "the term increases even if the node loses"
-    ]
+    effect = ["the term increases even if the node loses"]
+    if pre_vote:
+        effect = ["nothing changes unless a quorum would vote for the node"]
     back: Hint = ""
     if leader is not None and leader.node_id != node:
         effect.append("writes pause for about one election")
@@ -168,13 +166,12 @@ def _allow_next_revert(observed: Observation, to: int, *, allow: bool) -> Meanin
         return Meaning(effect=["nothing else changes"], undo=Command("trigger allow-next-revert", to=to))
     committed, others = quorum.holders(observed, without=[to])
     needed = in_every_majority(len(observed.membership.voters))
-    enough = len(others) >= needed
     held = f"the last committed entry, {committed}, is also stored on {node_list(others)}"
-    verdict = (
-        "that is enough, because every quorum includes at least one of these nodes"
-        if enough
-        else f"that is not enough: only {len(others)} of the {needed} copies needed exist, so a second failure could lose the entry"
-    )
+    if len(others) >= needed:
+        verdict = "that is enough, because every quorum includes at least one of these nodes"
+    else:
+        copies = f"only {len(others)} of the {needed} copies needed exist"
+        verdict = f"that is not enough: {copies}, so a second failure could lose the entry"
     return Meaning(
         effect=[held, verdict],
         cases=cases_without(observed, to, f"if node {to} returns empty, until it has caught up"),
@@ -202,22 +199,19 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
         return Meaning(effect=["the quorum does not change"])
     fails = quorum.next_to_fail(observed, voters=voters)
     both = f"old and new voters {{{','.join(map(str, voters))}}} must both agree"
-    cases = [
-        Case(f"during the change: {both}", quorum.joint_count(observed, voters)),
-        Case("afterwards", quorum.count(observed, voters=voters)),
-    ]
+    during = [Case(f"during the change: {both}", quorum.joint_count(observed, voters))]
+    afterwards = [Case("afterwards", quorum.count(observed, voters=voters))]
     if fails is not None:
-        cases.insert(
-            1, Case(f"if node {fails} fails during the change", quorum.joint_count(observed, voters, without=[fails]))
-        )
-        cases.append(Case(f"if node {fails} fails afterwards", quorum.count(observed, voters=voters, without=[fails])))
+        joint = quorum.joint_count(observed, voters, without=[fails])
+        during.append(Case(f"if node {fails} fails during the change", joint))
+        afterwards.append(Case(f"if node {fails} fails afterwards", quorum.count(observed, voters=voters, without=[fails])))
     joined = sorted(set(voters) - before)
     left = sorted(before - set(voters))
     back: Hint = Command("member demote", joined[0]) if joined else ""
     if left:
         again = "add it again as a learner, then" if isinstance(action.requested, requests.RemoveMember) else ""
         back = Advice(again, Command("member promote", left[0]))
-    return Meaning(cases=cases, voters=voters, undo=back)
+    return Meaning(cases=[*during, *afterwards], voters=voters, undo=back)
 
 
 # -- shared ----------------------------------------------------------------------------------------
@@ -239,10 +233,11 @@ def cases_without(observed: Observation, node: int, when: str) -> list[Case]:
 def full_transfer(observed: Observation, node: int | str, why: str) -> DataToSend:
     """Return the size of a full transfer: the state machine, and the entries after its snapshot."""
     leader = observed.leader
-    if leader is not None and leader.etcd is not None:  # etcd's leader sends its whole database
+    if leader is None:
+        return DataToSend(node, None, None, why)
+    if leader.etcd is not None:  # etcd's leader sends its whole database
         return DataToSend(node, None, leader.etcd.size_bytes, why)
-    entries = index_of(leader.last_log) - index_of(leader.snapshot) if leader is not None else None
-    return DataToSend(node, entries, leader.data_bytes if leader is not None else None, why)
+    return DataToSend(node, index_of(leader.last_log) - index_of(leader.snapshot), leader.data_bytes, why)
 
 
 def _behind(status: NodeStatus | None, upto: int) -> list[int]:

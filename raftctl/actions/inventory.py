@@ -7,7 +7,7 @@ address count as evidence too.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from contextlib import closing
 from typing import NamedTuple
 
@@ -46,25 +46,24 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
     described = {node: one.url for node, one in machines_of(folder).items()}
     if not observed.membership.nodes:
         unclear = {node: url for node, url in described.items() if node not in notes.former and url not in in_use.values()}
-        return Inventory({}, in_use, {}, unclear, set())
-    members = {
-        node: described[node] if f"node-{node}" in folder.machines and node in in_use else address.management
-        for node, address in observed.membership.nodes.items()
-    }  # the directory is the first to know that a machine has moved
+        return Inventory(members={}, new=in_use, removed={}, unclear=unclear, answering=set())
+
+    members = _member_urls(observed, folder, described, in_use)
     known = described | {node: url for node, url in notes.removed.items() if url}
     others = {node: url for node, url in sorted(known.items()) if node not in members}
     answers = ask_nodes(session, observed, others)
+
     former = notes.former | remembered_members(session, observed).keys()
     former |= {node for node, answer in answers.items() if _has_left(answer, observed)}
-    former |= {node for node, url in others.items() if any(node < one and url == members[one] for one in members)}
+    former |= _succeeded(others, members)
     if others.keys() - former:
-        former |= removed_nodes(log.items for log in Reports(observed, "history", session.engine.audit_lines).found.values())
+        former |= _removed_in_history(session, observed)
 
-    found = Inventory(members, {}, {}, {}, answers.keys() & former)
+    found = Inventory(members=members, new={}, removed={}, unclear={}, answering=answers.keys() & former)
     for node, url in others.items():
         if node in former:
             found.removed[node] = url
-        elif node in in_use and (node > max(members) or is_in_context(session, url) or _is_recovering(observed)):
+        elif node in in_use and _may_be_new(session, observed, node, url):
             found.new[node] = url
         else:
             found.unclear[node] = url
@@ -79,7 +78,9 @@ def is_in_context(session: Session, url: str) -> bool:
 def remembered_members(session: Session, observed: Observation) -> dict[int, str]:
     """Return a URL of each node that the context has ever seen in this cluster."""
     known = last_reached(session.settings.context_name or "")
-    return {node: url for url, node in known.nodes.items()} if known and known.id == observed.cluster_id else {}
+    if known is None or known.id != observed.cluster_id:
+        return {}
+    return {node: url for url, node in known.nodes.items()}
 
 
 def cluster_ids(observed: Observation) -> list[str]:
@@ -110,6 +111,31 @@ def _has_left(answer: NodeStatus | CtlError, observed: Observation) -> bool:
     if isinstance(answer, CtlError) or answer.cluster_id != observed.cluster_id or answer.last_log is None:
         return False
     return answer.membership.order <= observed.membership.order
+
+
+def _member_urls(
+    observed: Observation, folder: CertificateFolder, described: Mapping[int, str], in_use: Container[int]
+) -> dict[int, str]:
+    """Return the URL of each member. The directory comes first, because it is the first to know that a machine has moved."""
+    return {
+        node: described[node] if node in in_use and f"node-{node}" in folder.machines else address.management
+        for node, address in observed.membership.nodes.items()
+    }
+
+
+def _succeeded(others: Mapping[int, str], members: Mapping[int, str]) -> set[int]:
+    """Return the nodes whose URL now belongs to a member with a higher id."""
+    return {node for node, url in others.items() if any(member > node and members[member] == url for member in members)}
+
+
+def _removed_in_history(session: Session, observed: Observation) -> set[int]:
+    logs = Reports(observed, "history", session.engine.audit_lines).found
+    return removed_nodes(log.items for log in logs.values())
+
+
+def _may_be_new(session: Session, observed: Observation, node: int, url: str) -> bool:
+    """Return whether a machine in use waits to join. An id below a member's id usually belongs to a removed node."""
+    return node > max(observed.membership.nodes) or is_in_context(session, url) or _is_recovering(observed)
 
 
 def _is_recovering(observed: Observation) -> bool:

@@ -51,6 +51,7 @@ class Change(NamedTuple):
 
     @property
     def json_bytes(self) -> int:
+        """The size in a request, which has the key twice, and all bytes in base64."""
         return _PER_KEY_BYTES + (len(self.key) * 2 + len(self.value or b"")) * 4 // 3
 
 
@@ -64,7 +65,8 @@ class Keys:
 
     def add(self, *keys: bytes) -> None:
         self.count += len(keys)
-        self._last = keys[-1] if keys else self._last
+        if keys:
+            self._last = keys[-1]
         if room := NAMES_MAX - len(self.names):
             self.names += [key.decode("utf-8", "backslashreplace") for key in keys[:room]]
 
@@ -167,14 +169,18 @@ class KeyWriter:
         keys = (change.key for change in planned)
         candidate: bytes | None = b""
 
-        def keep(newer: Iterable[bytes]) -> None:
+        def count_kept(kept: Iterable[bytes]) -> None:
+            """Count each key as `raced` if it is in the plan, and otherwise as `created`. Both are in the order of keys."""
             nonlocal candidate
-            for key in newer:
+            for key in kept:
                 while candidate is not None and candidate < key:
                     candidate = next(keys, None)
-                (self.raced if candidate == key else self.created).add(key)
+                if candidate == key:
+                    self.raced.add(key)
+                else:
+                    self.created.add(key)
 
-        self._carry_out(map(keep, self._deletions(prefix, upto_revision)), planned, command, "deleted")
+        self._carry_out(map(count_kept, self._deletions(prefix, upto_revision)), planned, command, "deleted")
         if self._has_lost_reply:  # the keys of that request are gone too, and nobody has counted them
             self.deleted = planned.count - self.raced.count
 
@@ -194,18 +200,22 @@ class KeyWriter:
             while after is not None:
                 part = until_decided(session, ask)
                 session.changes.command = ""
-                self.deleted = self.deleted + part.deleted
+                self.deleted += part.deleted
                 after = part.next
                 yield part.kept
         except CtlError as error:
             if error.status not in _NO_SUCH_ROUTE:
                 raise
-            for page in pages(session, prefix, "revisions", after=after):
-                rows = [(key, revision) for key, _, revision in page.rows if not key.startswith(OWN_PREFIX)]
-                for batch in _batches(Change(key, None, revision) for key, revision in rows if revision <= upto_revision):
-                    self._write(batch)
-                    yield []
-                yield [key for key, revision in rows if revision > upto_revision]
+            yield from self._deletions_by_key(prefix, upto_revision, after)
+
+    def _deletions_by_key(self, prefix: bytes, upto_revision: int, after: bytes | None) -> Iterator[list[bytes]]:
+        """Do the work of `_deletions` with batches of named keys, for a node that cannot delete a prefix."""
+        for page in pages(self._session, prefix, "revisions", after=after):
+            rows = [(key, revision) for key, _, revision in page.rows if not key.startswith(OWN_PREFIX)]
+            for batch in _batches(Change(key, None, revision) for key, revision in rows if revision <= upto_revision):
+                self._write(batch)
+                yield []
+            yield [key for key, revision in rows if revision > upto_revision]
 
     def _carry_out(self, steps: Iterator[None], changes: Changes, command: str, participle: str) -> None:
         """Run the steps that write `changes`. Each step has its own `--timeout`."""

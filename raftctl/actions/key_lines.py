@@ -88,7 +88,10 @@ _decode = msgspec.json.Decoder(_Line).decode
 def encode_line(key: bytes, value: bytes, *, first: bool = False, last: bool = False) -> bytes:
     """Return the line of a key, with its line feed."""
     line = _encode(_Line(*_text_or_bytes(key), *_text_or_bytes(value)))
-    return line[:-1] + b"\t" * (first * _FIRST + last * _LAST) + b"}\n" if first or last else line + b"\n"
+    if not first and not last:
+        return line + b"\n"
+    tabs = (_FIRST if first else 0) + (_LAST if last else 0)
+    return line.removesuffix(b"}") + b"\t" * tabs + b"}\n"
 
 
 class ExportWriter:
@@ -101,14 +104,15 @@ class ExportWriter:
 
     def add(self, items: Iterable[tuple[bytes, bytes]]) -> None:
         ready = [*self._held, *items]
-        ready, self._held = ready[:-1], ready[-1:]
-        self._write(b"".join([encode_line(*item, first=not place) for place, item in enumerate(ready, self.count)]))
+        self._held = [ready.pop()] if ready else []
+        lines = [encode_line(key, value, first=place == 0) for place, (key, value) in enumerate(ready, self.count)]
+        self._write(b"".join(lines))
         self.count += len(ready)
 
     def finish(self) -> None:
-        for item in self._held:
+        for key, value in self._held:
             self.count += 1
-            self._write(encode_line(*item, first=self.count == 1, last=True))
+            self._write(encode_line(key, value, first=self.count == 1, last=True))
 
 
 def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
@@ -175,18 +179,32 @@ def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[byte
         raise _wrong(name, number, str(error)) from error
     line = line.data or line
     seen.keys += 1
-    if (ending := text[-16:].rstrip()).endswith("\t}"):
-        tabs = len(ending) - 1 - len(ending[:-1].rstrip("\t"))
+    if tabs := _closing_tabs(text):
         seen.begun += bool(tabs & _FIRST)
         seen.ended += bool(tabs & _LAST)
-    key = line.key.encode() if line.key_base64 is None and line.key is not None else line.key_base64
-    value = line.value.encode() if line.value_base64 is None and line.value is not None else line.value_base64
+    key = _bytes_of(line.key_base64, line.key)
+    value = _bytes_of(line.value_base64, line.value)
     if key is None or value is None:
         raise _wrong(name, number, "the line needs key or key_base64, and value or value_base64")
     if not 1 <= len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
         limits = f"a key may have 1 to {KEY_BYTES_MAX:,} bytes, and a value at most {VALUE_BYTES_MAX:,} bytes"
         raise _wrong(name, number, f"the key has {len(key):,} bytes, and the value has {len(value):,} bytes", limits)
     return key, value
+
+
+def _closing_tabs(text: str) -> int:
+    """Return the number of tabs before the closing brace of a line."""
+    ending = text[-16:].rstrip()
+    if not ending.endswith("\t}"):
+        return 0
+    before_brace = ending.removesuffix("}")
+    return len(before_brace) - len(before_brace.rstrip("\t"))
+
+
+def _bytes_of(decoded_base64: bytes | None, text: str | None) -> bytes | None:
+    if decoded_base64 is not None:
+        return decoded_base64
+    return None if text is None else text.encode()
 
 
 def _wrong(name: str, number: int, why: str, hint: Hint = _FORM) -> CtlError:

@@ -43,11 +43,12 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
         try:
             return attempt()
         except CtlError as error:
-            is_open = unknown is not None and error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
             # A refusal does not tell whether an earlier attempt took effect.
-            if not (error.is_transient or error.code in _RESTARTING or is_open):
+            is_undecided = unknown is not None and error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
+            if not (error.is_transient or error.code in _RESTARTING or is_undecided):
                 raise
-            unknown = error if error.outcome_unknown else unknown
+            if error.outcome_unknown:
+                unknown = error
             was_too_late = isinstance(error, NoTimeLeftError) or error.code == "out_of_time"
             if last is None or not was_too_late:  # an attempt that had no time left says nothing about the cluster
                 last = error
@@ -60,12 +61,14 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
 
 def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:
     """Return the error at the deadline."""
-    whole = unknown or last
-    message = whole.message if whole is last else f"{whole.message}; then: {last.message}"
+    decisive = unknown or last
+    message = decisive.message
+    if decisive is not last:
+        message += f"; then: {last.message}"
     if tried_for_s:
         message += f"; gave up after {tried_for_s:g} s (--timeout)"
-    hint = whole.hint or last.hint or _NODES_RUNNING
-    return CtlError(whole.code, message, hint=hint, rule_ids=whole.rule_ids, status=whole.status)
+    hint = decisive.hint or last.hint or _NODES_RUNNING
+    return CtlError(decisive.code, message, hint=hint, rule_ids=decisive.rule_ids, status=decisive.status)
 
 
 def pages(
@@ -90,29 +93,39 @@ def pages(
         ahead: Prefetch the next page. The caller must not use the client while it handles a page.
     """
 
-    def read(after: bytes | None, size: int, result: Future[KeyPage]) -> None:
+    def read(after: bytes | None, limit: int | None) -> KeyPage:
         session.deadline.restart()
+        size = min(page_keys or PAGE_KEYS, limit or PAGE_KEYS)
         ask = partial(session.engine.kv_list, prefix, after=after, limit=size, consistency=consistency, content=content)
+        return until_decided(session, ask)
+
+    if limit == 0:
+        return
+    page = read(after, limit)
+    while True:
+        if limit is not None:
+            limit -= len(page.rows or page.keys)
+        if limit == 0 or page.next is None:
+            yield page
+            return
+        next_page: Callable[[], KeyPage] = partial(read, page.next, limit)
+        if ahead:
+            next_page = _begun_in_background(next_page).result
+        yield page
+        page = next_page()
+
+
+def _begun_in_background(work: Callable[[], T]) -> Future[T]:
+    result: Future[T] = Future()
+
+    def run() -> None:
         try:
-            result.set_result(until_decided(session, ask))
-        except Exception as error:  # noqa: BLE001 (raised where the page is awaited)
+            result.set_result(work())
+        except Exception as error:  # noqa: BLE001 (raised where the result is awaited)
             result.set_exception(error)
 
-    page: KeyPage | None = None
-    while limit != 0 and (page is None or after is not None):
-        coming: Future[KeyPage] = Future()
-        work = partial(read, after, min(page_keys or PAGE_KEYS, limit or PAGE_KEYS), coming)
-        if ahead and page is not None:
-            transport.in_background(work)
-        if page is not None:
-            yield page
-        if not ahead or page is None:
-            work()
-        page = coming.result()
-        after = page.next
-        limit = limit and limit - len(page.rows or page.keys)
-    if page is not None:
-        yield page
+    transport.in_background(run)
+    return result
 
 
 def read_key(session: Session, key: bytes) -> Value | None:

@@ -27,11 +27,15 @@ def find_leftovers(session: Session, observed: Observation) -> Leftovers:
 
 
 def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterator[LostTimer]:
+    """Yield the timers that were installed only on removed machines, or that may have been."""
     notes = notes_of(folder)
+    has_unchecked_machine = any(node not in notes.decommissioned for node in removed)
     for name, timer in TIMERS.items():
-        valid = {line.id for line in folder.tokens() if line.name == timer.owner}
-        places = sorted(one for one in notes.timers if one.name == name and (one.token_id in valid or not valid))
+        tokens = {line.id for line in folder.tokens() if line.name == timer.owner}
+        places = sorted(one for one in notes.timers if one.name == name)
+        if tokens:  # an installation whose token was revoked no longer counts
+            places = [one for one in places if one.token_id in tokens]
         if places and all(one.node in removed for one in places):
-            yield LostTimer(name, places[0].node, has_token=bool(valid))
-        elif valid and not places and {*removed} - notes.decommissioned:
+            yield LostTimer(name, places[0].node, has_token=bool(tokens))
+        elif tokens and not places and has_unchecked_machine:
             yield LostTimer(name, None, has_token=True)

@@ -39,10 +39,12 @@ def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_
     Raises:
         CtlError: No node answers.
     """
-    again = poll(min(TRANSIENT_S, session.deadline.left_s / 2) if session.deadline.seconds else 0)
+    wait_for_s = min(TRANSIENT_S, session.deadline.left_s / 2) if session.deadline.seconds else 0
+    again = poll(wait_for_s)
     while True:
         observed = session.observe_with_leader(full_timeout_for=full_timeout_for)
-        if observed.leader is None or not config_settled(observed, None).verdict.refuses or not again():
+        is_unsettled = observed.leader is not None and config_settled(observed, None).verdict.refuses
+        if not is_unsettled or not again():
             return observed
 
 
@@ -73,8 +75,13 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         action,
         catches_up=node,
         has_work=not is_member,
-        works=lambda after: (own := after.replication(node)) is not None and own.state == Flow.SNAPSHOT,
+        works=lambda after: _receives_snapshot(after, node),
     )
+
+
+def _receives_snapshot(observed: Observation, node: int) -> bool:
+    replication = observed.replication(node)
+    return replication is not None and replication.state == Flow.SNAPSHOT
 
 
 def add_all(session: Session, observed: Observation, members: Mapping[int, Address], *, as_voters: bool) -> Action:
@@ -85,21 +92,24 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
     findings = list(dict.fromkeys(rule for action in actions for rule in action.findings))
     if as_voters:
         findings += [_quorum("quorum-before", observed, before), *_even(after)]
-    then = "becomes a voter once it has caught up" if as_voters else "does not vote"
+    role = Role.VOTER if as_voters else Role.LEARNER
+    roles = by_count(len(members), f"a {role}", f"{role}s")
+
     new = {node: address for node, address in members.items() if node not in before}
+    then = "becomes a voter once it has caught up" if as_voters else "does not vote"
+    steps = [
+        f"before: {_words(count(observed, voters=before))}",
+        f"after:  {_words(count(observed, voters=after, joining=after - {*before}))}",
+    ]
+    steps += [f"node {node} ({address.raft}) receives all data, and {then}" for node, address in new.items()]
+    steps += [f"node {node} is already a voter" for node in members if node not in new]
     return replace(
         actions[0],
         tier=actions[0].tier if new else Tier.MILD,
         has_work=after != {*before} or any(action.has_work for action in actions),
-        what=f"add {node_list(members)} to cluster {observed.cluster} as {by_count(len(members), 'a ', '')}"
-        f"{'voter' if as_voters else 'learner'}{by_count(len(members), '', 's')}",
+        what=f"add {node_list(members)} to cluster {observed.cluster} as {roles}",
         findings=findings,
-        steps=[
-            f"before: {_words(count(observed, voters=before))}",
-            f"after:  {_words(count(observed, voters=after, joining=after - {*before}))}",
-            *(f"node {node} ({address.raft}) receives all data, and {then}" for node, address in new.items()),
-            *(f"node {node} is already a voter" for node in members if node not in new),
-        ],
+        steps=steps,
         details={"members": [action.requested for action in actions], "voters": sorted(after)},
     )
 
@@ -138,7 +148,8 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     for node in nodes:
         check_member(observed, node)
     membership = observed.membership
-    lags = [lag for node in nodes if node not in membership.voters and (lag := observed.why_behind(node, LAG_MAX))]
+    joining = [node for node in nodes if node not in membership.voters]
+    lags = [lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))]
     learners = are("learner", membership.learners)
     wanted = node_list(nodes, "is a learner", "are learners")
     progress = "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up"
@@ -166,14 +177,15 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
     for one in nodes:
         check_member(observed, one)
     voters = {*observed.membership.voters} - {*nodes}
-    for_one = [
-        f"afterwards, stop the process of node {node}",
-        "keep its data directory until you are sure that you do not need it",
-    ]
-    for_several = ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
-    afterwards: Sequence[Hint] = for_several if later else for_one
     if session.is_deployed_by_apply(observed):
         afterwards = ["the next `cluster apply` disables the service and the timers, and keeps the data"]
+    elif later:
+        afterwards = ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
+    else:
+        afterwards = [
+            f"afterwards, stop the process of node {node}",
+            "keep its data directory until you are sure that you do not need it",
+        ]
     action = _change(
         session,
         observed,
@@ -229,28 +241,32 @@ def _change(
     before = count(observed, voters=observed.membership.voters)
     after = count(observed, voters=voters)
     findings = [has_leader(observed), config_settled(observed, None), *rules]
-    changes = set(voters) != set(observed.membership.voters)
-    if changes:
+    changes_voters = set(voters) != set(observed.membership.voters)
+    if changes_voters:
         findings.append(_quorum("quorum-before", observed, observed.membership.voters))
         findings.append(_quorum("quorum-after", observed, voters))
         findings += _even(voters)
-    lowers = changes and after.failure_tolerance < before.failure_tolerance
+    lowers_tolerance = changes_voters and after.failure_tolerance < before.failure_tolerance
 
     def check_and_send() -> ActionReply:
         if any(observed.is_up(node) for node in observed.membership.voters if node not in voters):
             enforce([_stores_fresh_entry(session, observed, voters)], what)
         return send(None if leader is None else same_members_as(leader))
 
+    def seen(now: Observation) -> str | None:
+        is_settled = now.membership.committed and len(now.membership.configs) == 1
+        return done if is_settled and is_done(now) else None
+
     return Action(
         name=name,
         what=what,
         node=observed.leader_id,
         requested=requested,
-        tier=Tier.SEVERE if lowers else Tier.MODERATE,
+        tier=Tier.SEVERE if lowers_tolerance else Tier.MODERATE,
         has_work=len(observed.membership.configs) > 1 or not is_done(observed),
         cluster=observed.cluster,
         send=check_and_send,
-        seen=lambda now: done if now.membership.committed and len(now.membership.configs) == 1 and is_done(now) else None,
+        seen=seen,
         findings=findings,
         steps=[f"before: {_words(before)}", f"after:  {_words(after)}", *more],
         voters=tuple(sorted(voters)),

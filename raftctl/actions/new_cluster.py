@@ -71,38 +71,45 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         stream.seek(-_CHECKSUM_BYTES, 2)
         checksum = stream.read()
     statuses = _statuses(session, members)
-    ids = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
-    begun = [node for node, status in statuses.items() if status.cluster_id == ids[node]]
+    id_if_first = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
+    begun = [node for node, status in statuses.items() if status.cluster_id == id_if_first[node]]
     first = begun[0] if begun else next(iter(members))
-    memberships = [status.membership for status in statuses.values() if status.cluster_id == ids[first]]
-    voters = max(memberships, key=lambda membership: membership.order).voters if memberships else ()
-    cluster = printable(statuses[first].cluster)
-    others = sorted(members.keys() - {first, *voters})
-    doing = "finish restoring" if begun else "create"
-    findings = member_rules(members, statuses, ids[first], file)
+    cluster_id = id_if_first[first]
+    cluster = statuses[first].cluster
+    to_add = sorted(members.keys() - {first, *_voters_of(cluster_id, statuses)})
+
+    findings = member_rules(members, statuses, cluster_id, file)
     signs = SignsOfLife() if begun else _neighbours(session, summary, members)
-    findings.append(no_living_cluster(members, signs, ids[first], session.settings.context_name))
+    findings.append(no_living_cluster(members, signs, cluster_id, session.settings.context_name))
     findings.append(room_for_backup(statuses, first, summary.size_bytes))
+
+    doing = "finish restoring" if begun else "create"
+    source = f"a backup of {printable(summary.about.cluster)}"
     upload = f"skip the upload: node {first} already has this backup" if begun else f"send the backup to node {first}"
+    steps = [f"backup: {summary.text}", upload]
+    if to_add:
+        steps.append(f"add {node_list(to_add, 'as a voter', 'as voters')}")
     return RestorePlan(
         name="restore",
-        what=f"{doing} cluster {cluster} on {node_list(sorted(members))} from a backup of {printable(summary.about.cluster)}",
-        cluster=statuses[first].cluster,
+        what=f"{doing} cluster {printable(cluster)} on {node_list(sorted(members))} from {source}",
+        cluster=cluster,
         tier=Tier.MODERATE,
         findings=findings,
-        steps=[
-            f"backup: {summary.text}",
-            upload,
-            *([f"add {node_list(others, 'as a voter', 'as voters')}"] if others else []),
-        ],
-        details={"cluster": statuses[first].cluster, "members": sorted(members), "backup": summary.data},
+        steps=steps,
+        details={"cluster": cluster, "members": sorted(members), "backup": summary.data},
         file=file,
         checksum=checksum,
         first=first,
-        cluster_id=ids[first],
+        cluster_id=cluster_id,
         has_begun=bool(begun),
-        has_work=not begun or not {*others} <= {*statuses[first].membership.voters},
+        has_work=not begun or any(node not in statuses[first].membership.voters for node in to_add),
     )
+
+
+def _voters_of(cluster_id: str, statuses: Mapping[int, NodeStatus]) -> Sequence[int]:
+    """Return the voters of a cluster's latest membership. There are none if no node belongs to that cluster yet."""
+    memberships = [status.membership for status in statuses.values() if status.cluster_id == cluster_id]
+    return max(memberships, key=lambda membership: membership.order).voters if memberships else ()
 
 
 def choose_context(session: Session, urls: Sequence[str]) -> None:
@@ -114,7 +121,8 @@ def choose_context(session: Session, urls: Sequence[str]) -> None:
     if session.flags.context is not None:
         return
     if settings.context_or_none is not None:
-        if {host_and_port(endpoint_url(url)) for url in urls} & set(map(host_and_port, settings.endpoints_or_none)):
+        places = {host_and_port(endpoint_url(url)) for url in urls}
+        if not places.isdisjoint(map(host_and_port, settings.endpoints_or_none)):
             return
         name = for_shell(settings.context_name or "")
         session.output.note(
@@ -138,9 +146,8 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
     starting = Starting(session)
     answers = client.statuses_at(urls)
     while True:
-        statuses = {
-            node: one for node, url in zip(members, urls, strict=True) if isinstance(one := answers[url], NodeStatus)
-        }
+        by_node = {node: answers[address.management] for node, address in members.items()}
+        statuses = {node: answer for node, answer in by_node.items() if isinstance(answer, NodeStatus)}
         errors = [error for error in answers.values() if isinstance(error, CtlError)]
         if not errors:
             return statuses
@@ -160,7 +167,8 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
 def ask_again(client: HttpClusterClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
     """Return the status or the error at each URL. If the deadline cut the poll short, return the previous answers."""
     answers = client.statuses_at([*last])
-    return dict(last if any(isinstance(answer, NoTimeLeftError) for answer in answers.values()) else answers)
+    is_cut_short = any(isinstance(answer, NoTimeLeftError) for answer in answers.values())
+    return dict(last if is_cut_short else answers)
 
 
 def may_be_starting(error: CtlError) -> bool:
@@ -189,9 +197,11 @@ def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[
     settings = session.settings
     with suppress(CtlError):  # --endpoint needs no readable configuration file
         for name, entry in read_config().contexts.items():
-            known, is_used = last_reached(name), name == settings.context_name and settings.endpoints_are_of_context
+            known = last_reached(name)
+            is_used = name == settings.context_name and settings.endpoints_are_of_context
+            has_cluster = known is not None or bool(entry.cluster_id)
             addresses = [Address(management=url) for url in known.nodes] if known else []
-            if (is_used and (known or entry.cluster_id)) or _overlap(addresses, members):
+            if (is_used and has_cluster) or _overlap(addresses, members):
                 measured = f"context {printable(name)} knows an earlier cluster here, and the new cluster will be empty"
                 required = "start the nodes on their earlier data directories, or restore a backup"
                 return [warning("first-cluster", measured, required)]
@@ -204,12 +214,17 @@ def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: S
     The candidates are `clusters`, and every cluster that a context has reached. A remembered address
     may have another use by now.
     """
-    around = [address for known in clusters if _overlap(known, members) for address in known]
     reached = [[Address(management=url) for url in urls] for urls in known_members()]
-    others = [
-        one.management for known in reached if _overlap(known, members) for one in known if not _overlap([one], members)
-    ]
-    return survey(session, [address for address in around if not _overlap([address], members)], others)
+    remembered = [address.management for address in _addresses_beside(members, reached)]
+    return survey(session, _addresses_beside(members, clusters), remembered)
+
+
+def _addresses_beside(members: Mapping[int, Address], clusters: Sequence[Sequence[Address]]) -> list[Address]:
+    beside = []
+    for addresses in clusters:
+        if _overlap(addresses, members):
+            beside += [address for address in addresses if not _overlap([address], members)]
+    return beside
 
 
 def upload_backup(session: Session, plan: RestorePlan) -> Observation:
@@ -239,10 +254,10 @@ def upload_backup(session: Session, plan: RestorePlan) -> Observation:
 def _send(session: Session, plan: RestorePlan, file: BinaryIO) -> str:
     size = file.seek(0, 2)
     file.seek(max(size - _CHECKSUM_BYTES, 0))
-    offset = 0
-    data = b""
     if file.read() != plan.checksum:
         raise usage(f"{plan.file} has changed since it was read; nothing was sent", "repeat this command")
+    offset = 0
+    data = b""  # the reply to an empty part says how much the node has already
     with session.output.progress("sending the backup") as bar:
         while True:
             reply = _part(session, plan, size, offset, data)

@@ -25,11 +25,14 @@ class Reports(Generic[T]):
 
     def __init__(self, observed: Observation, what: str, ask: Callable[[Sequence[int]], Mapping[int, T | CtlError]]) -> None:
         self.found: dict[int, T] = {}
-        self.missing = [
-            f"no {what} from {f'node {node.node_id}' if node.node_id else node.management}, which {node.silence}"
-            for node in observed.nodes
-            if node.status is None and (node.node_id or not observed.knows_members)
-        ]
+        self.missing: list[str] = []
+        for report in observed.nodes:
+            if report.status is not None:
+                continue
+            if report.node_id:
+                self.missing.append(f"no {what} from node {report.node_id}, which {report.silence}")
+            elif not observed.knows_members:
+                self.missing.append(f"no {what} from {report.management}, which {report.silence}")
         self._error: CtlError | None = None
         versions = {status.node_id: status.version for status in observed.statuses}
         for node, reply in ask(list(versions)).items():

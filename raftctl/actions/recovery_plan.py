@@ -45,16 +45,17 @@ def plan_recovery(
     plan = make_plan(choice, time.time())
     error = refusal(findings, f"recover cluster {choice.cluster}")
     warn_of(session, findings)
-    written = to if error is None and not session.flags.dry_run else None
-    if to is not None and error is None:
-        _write(path_of(to, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
+    target = to if error is None else None
+    if target is not None:
+        _write(path_of(target, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
+    written = None if session.flags.dry_run else target
     data = msgspec.to_builtins(plan, str_keys=True) | {
         "committed": msgspec.to_builtins(choice.committed),
         "level_until": choice.level_until,
         "loses_nothing": choice.loses_nothing and not plan.skips_damaged,
         "rules": list(findings),
         "file": written,
-        "changed": to is not None and error is None,
+        "changed": target is not None,
     }
     session.output.show(
         "recovery-plan", data, recovery_view(choice, written, is_refused=error is not None), names=[plan.chosen]
@@ -98,8 +99,9 @@ def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
     latest: dict[tuple[int, str], Start] = {}
     for report in reports:
         identity = report.identity
-        own = [Start(identity.node_id, identity.incarnation, *identity.start)] if identity.start is not None else []
-        for start in (*own, *(Start(known.node_id, known.incarnation, *known.boot) for known in identity.known_starts)):
+        starts = [Start(identity.node_id, identity.incarnation, *identity.start)] if identity.start is not None else []
+        starts += [Start(other.node_id, other.incarnation, *other.boot) for other in identity.known_starts]
+        for start in starts:
             known = latest.get((start.node_id, start.incarnation))
             if known is None or known.number < start.number:
                 latest[start.node_id, start.incarnation] = start

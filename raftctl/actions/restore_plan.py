@@ -103,6 +103,7 @@ def fate_of(change: Change, request: Request, history: History, end: int) -> Fat
 
 
 def _fate_of_extra_key(revision: int, request: Request, history: History, end: int) -> Fate | None:
+    # A replay repeats only the deletion of a key that the cluster had before the replayed writes, in the same history.
     if request.after is not None and revision > min(max(request.after, history.applied), history.shared):
         return None
     if not request.deletes:
@@ -146,11 +147,10 @@ class Planner:
             raise CtlError("key_not_found", f"the backup has no key {names}", hint=hint)
         effect = self._effect()
         remarks = self._remarks()
-        parts = [f"write {counted(effect.written, 'key')}"] if effect.written or not effect.deleted else []
-        parts += [f"delete {counted(effect.deleted, 'key')}"] if effect.deleted else []
+        is_replay = request.after is not None
         return RestorePlan(
             name="restore_keys",
-            what=f"{' and '.join(parts)} in cluster {printable(cluster)} from the backup of {printable(about.taken_at)}",
+            what=f"{_in_words(effect)} in cluster {printable(cluster)} from the backup of {printable(about.taken_at)}",
             cluster=cluster,
             tier=effect.tier,
             has_work=bool(effect.written or effect.deleted),
@@ -161,8 +161,8 @@ class Planner:
                 "written": effect.written,
                 "replaced": keys[Fate.REPLACED].count,
                 "deleted": effect.deleted,
-                "newer_left": keys[Fate.LEFT].count if request.after is None else 0,
-                "deletions_left": 0 if request.after is None else keys[Fate.LEFT].count,
+                "newer_left": 0 if is_replay else keys[Fate.LEFT].count,
+                "deletions_left": keys[Fate.LEFT].count if is_replay else 0,
                 "skipped": [*keys[Fate.KEPT].names, *keys[Fate.UNCONFIRMED].names],
                 "keys": {fate.value: {"count": some.count, "names": some.names} for fate, some in keys.items()},
             },
@@ -210,14 +210,13 @@ class Planner:
             remarks.append(Advice("the backup has none of the selected keys", see("backup list", FILE)))
         if any(key.startswith(OWN_PREFIX) for key in (self._request.prefix, *self._request.only)):
             remarks.append("keys below raftctl/ are never restored or deleted")
+        why_left = "deleted in the backup; see --deletions" if is_replay else "not in the backup; see --delete-newer"
         return remarks + self._lines(
             {
                 Fate.KEPT: "skipped (changed since the backup)",
                 Fate.UNCONFIRMED: "skipped (may never have been committed; see --unconfirmed)",
                 Fate.ABANDONED: "skipped (written by entries that the recovery discarded)",
-                Fate.LEFT: "kept (deleted in the backup; see --deletions)"
-                if is_replay
-                else "kept (not in the backup; see --delete-newer)",
+                Fate.LEFT: f"kept ({why_left})",
             }
         )
 
@@ -233,15 +232,26 @@ class Planner:
 
     def _present(self) -> Iterator[Row]:
         """Yield the chosen keys as the cluster has them now, in order."""
-        below_prefix = (Row(*row) for page in pages(self._session, self._request.prefix, "rows") for row in page.rows)
-        rows = self._present_by_name() if self._request.only else below_prefix
+        rows = self._present_by_name() if self._request.only else self._present_by_prefix()
         return (row for row in rows if self._request.selects(row.key))
+
+    def _present_by_prefix(self) -> Iterator[Row]:
+        for page in pages(self._session, self._request.prefix, "rows"):
+            yield from map(Row._make, page.rows)
 
     def _present_by_name(self) -> Iterator[Row]:
         for key in sorted(self._request.only):
             self._session.deadline.restart()
             if (found := read_key(self._session, key)) is not None:
                 yield Row(key, found.value, found.revision)
+
+
+def _in_words(effect: Effect) -> str:
+    write = f"write {counted(effect.written, 'key')}"
+    delete = f"delete {counted(effect.deleted, 'key')}"
+    if effect.written and effect.deleted:
+        return f"{write} and {delete}"
+    return delete if effect.deleted else write
 
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:

@@ -33,9 +33,8 @@ class Settling:
 
     def __init__(self, session: Session, first: Observation, most_s: float = math.inf) -> None:
         election_s = max((status.election_timeout_max_ms or 0.0 for status in first.statuses), default=0.0) / 1000
-        self._short, self._long = (
-            Deadline(min(most_s, one)) for one in (TRANSIENT_S, max(_STALL_S, _ELECTIONS * election_s))
-        )
+        self._short = Deadline(min(most_s, TRANSIENT_S))
+        self._long = Deadline(min(most_s, max(_STALL_S, _ELECTIONS * election_s)))
         self._output = session.output
         self._is_noted = False
 
@@ -72,7 +71,9 @@ class Starting:
 def _may_settle(observed: Observation) -> bool:
     """Return whether every member runs, or a quorum is about to elect a leader."""
     members = observed.membership.members
-    return bool(members) and (all(map(observed.runs, members)) or (observed.leader is None and observed.quorum.reached))
+    if not members:
+        return False
+    return all(map(observed.runs, members)) or (observed.leader is None and observed.quorum.reached)
 
 
 def settled_plan(
@@ -86,10 +87,12 @@ def settled_plan(
     `first` is a poll that the caller has already made.
     """
     observed = first or observe()
-    settling = Settling(session, observed, 0.0 if session.flags.dry_run or session.explains else session.timeout_s / 2)
+    only_shows = session.flags.dry_run or session.explains
+    settling = Settling(session, observed, 0.0 if only_shows else session.timeout_s / 2)
     while True:
         action = plan(observed)
         failed = {one.rule for one in action.findings if one.verdict.refuses} - {*session.flags.override}
-        if not (failed and failed <= _OF_A_MOMENT and _may_settle(observed) and settling.again(observed)):
+        may_pass = bool(failed) and failed <= _OF_A_MOMENT and _may_settle(observed)
+        if not may_pass or not settling.again(observed):
             return action
         observed = observe()

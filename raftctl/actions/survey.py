@@ -24,7 +24,8 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
         addresses: The addresses of the members.
         others: Further URLs, which may belong to any cluster. Such a URL counts only if it returns a status.
     """
-    urls = list(dict.fromkeys(url for url in (*(address.management for address in addresses), *others) if url))
+    given = [address.management for address in addresses] + list(others)
+    urls = [url for url in dict.fromkeys(given) if url]
     answers = session.engine_at(urls).statuses_at(urls) if urls else {}
     statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
     identified = {status.advertised.raft for status in statuses.values()}

@@ -70,18 +70,32 @@ class SnapshotSaver(Saver):
     def to_file(self, target: Target, plan: SavePlan) -> Saved:
         about, pieces = self._snapshot()
         path = cast("SnapshotTarget", target).path_of(about)
-        summary = Summary(about, None, *save(pieces, path))
+        size_bytes, sha256 = save(pieces, path)
+        summary = Summary(about, keys=None, size_bytes=size_bytes, sha256=sha256)
         recording = Recording(is_recorded=False, failure="there is no quorum")
         if about.current:
             recording = record(self._session, summary, str(path.absolute()))
         self._warn_if_older(target, about)
         removed, others = self._pruned(target, about, path, plan, [] if recording.failure else plan.removed)
-        return Saved(about.node_id, summary, path, recording, removed, others, target.damaged, False, about.current)
+        return Saved(
+            node=about.node_id,
+            summary=summary,
+            path=path,
+            recording=recording,
+            removed=removed,
+            others=others,
+            damaged=target.damaged,
+            resumed=False,
+            up_to_date=about.current,
+        )
 
     def _warn_if_older(self, target: Target, about: BackupDescription) -> None:
         with contextlib.suppress(OSError):
             stored = target.backups(about.cluster).get(about.cluster_id, []) if target.is_directory else []
-            if about.current and stored and (highest := stored[-1].about.last_log_id.index) > about.last_log_id.index:
+            if not about.current or not stored:
+                return
+            highest = stored[-1].about.last_log_id.index
+            if highest > about.last_log_id.index:
                 self._session.output.warn(
                     f"the revision went back from {highest} in {stored[-1].path.name} to {about.last_log_id.index}",
                     "both the latest backups and those with the highest revisions are kept",
@@ -90,9 +104,10 @@ class SnapshotSaver(Saver):
     def to_stdout(self) -> tuple[int, BackupDescription, str]:
         about, pieces = self._snapshot()
         try:
-            return about.node_id, about, checked(pieces, streams.write_bytes, "what was written", "repeat the command")[1]
+            _size, sha256 = checked(pieces, streams.write_bytes, "what was written", "repeat the command")
         except streams.OutputLostError as lost:
             raise CtlError("target_failed", f"{lost}; what was written is not a backup") from lost
+        return about.node_id, about, sha256
 
     def _chosen(self, observed: Observation) -> int:
         return source_of(self._session, observed, self._node).node_id
@@ -111,10 +126,19 @@ class SnapshotSaver(Saver):
 def _description(
     cluster: str, cluster_id: str, node: int, taken_at: str, revision: int, *, current: bool
 ) -> BackupDescription:
-    fields = {"cluster": cluster, "cluster_id": cluster_id, "node_id": node, "taken_at": taken_at, "current": current}
-    unused = {"incarnation": "", "membership": {}, "state_machine": "etcd", "program": "etcd"}
-    log_id = {"term": 0, "node_id": 0, "index": revision}
-    return msgspec.convert({**fields, **unused, "last_log_id": log_id}, BackupDescription)
+    fields = {
+        "cluster": cluster,
+        "cluster_id": cluster_id,
+        "node_id": node,
+        "taken_at": taken_at,
+        "current": current,
+        "last_log_id": {"term": 0, "node_id": 0, "index": revision},
+        "incarnation": "",
+        "membership": {},
+        "state_machine": "etcd",
+        "program": "etcd",
+    }
+    return msgspec.convert(fields, BackupDescription)
 
 
 def verify_snapshot(session: Session, stream: BinaryIO, name: str, *, record: bool) -> None:

@@ -86,6 +86,8 @@ def drain(session: Session, observed: Observation, node: int) -> Action:
     """If the node leads, transfer leadership to the voter with the smallest lag."""
     leader = leader_of(session, observed)
     check_member(observed, node)
-    if leader is None or leader.node_id != node:
-        return transfer_leader(session, observed, leader.node_id if leader is not None else node)
+    if leader is None:
+        return transfer_leader(session, observed, node)  # for `explain`, which shows the failed rule
+    if leader.node_id != node:
+        return transfer_leader(session, observed, leader.node_id)  # a transfer that has nothing to do
     return transfer_leader(session, observed, None)

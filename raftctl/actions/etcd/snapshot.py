@@ -83,9 +83,13 @@ def _suspects(session: Session, observed: Observation, wanted: int | None) -> se
     A missing hash alone does not refuse the `wanted` member, because a busy cluster may be in doubt by chance.
     """
     hashes, why = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
-    if (confirmed := agreeing(observed, hashes)) or len({*hashes.values()}) > 1:
-        excused = None if wanted in hashes or observed.has_alarm("corrupt") else wanted
-        return {status.node_id for status in observed.statuses if status.node_id not in {*confirmed, excused}}
+    confirmed = agreeing(observed, hashes)
+    hashes_differ = len({*hashes.values()}) > 1
+    if confirmed or hashes_differ:
+        unconfirmed: set[int | None] = {status.node_id for status in observed.statuses if status.node_id not in confirmed}
+        if wanted not in hashes and not observed.has_alarm("corrupt"):
+            unconfirmed.discard(wanted)
+        return unconfirmed
     if is_in_doubt(observed):
         session.output.warn(f"the data may be corrupt, and was not compared: {why or 'too few members answer'}")
     return {alarm.node for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"}
@@ -133,7 +137,8 @@ def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
     """
     hint = "use another snapshot (a database that was copied from a data directory has no hash to check)"
     with os_errors_as("damaged", f"{name} cannot be read", hint="use another snapshot"):
-        return checked(iter(lambda: stream.read(_PIECE_BYTES), b""), len, name, hint)
+        pieces = iter(lambda: stream.read(_PIECE_BYTES), b"")
+        return checked(pieces, lambda _piece: None, name, hint)
 
 
 def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:

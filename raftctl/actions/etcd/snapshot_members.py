@@ -27,15 +27,27 @@ def members_in(database: bytes | mmap.mmap) -> list[Member]:
     """Return the members that a bbolt database of etcd lists, or an empty list if they cannot be read."""
     try:
         (page_bytes,) = struct.unpack_from("<I", database, 24)
-        _transaction, root = max(struct.unpack_from("<Q24xQ", database, at + 32)[::-1] for at in (0, page_bytes))
+        root = _newest_root(database, page_bytes)
         bucket, _end = dict(_leaves(database, root * page_bytes, page_bytes))[b"members"]
-        (root,) = struct.unpack_from("<Q", database, bucket)
-        first = root * page_bytes or bucket + _HEADER_BYTES  # a small bucket stores its only page inline
+        (bucket_root,) = struct.unpack_from("<Q", database, bucket)
+        # A small bucket stores its only page inline.
+        first = bucket_root * page_bytes if bucket_root else bucket + _HEADER_BYTES
         values = [database[start:end] for _key, (start, end) in _leaves(database, first, page_bytes)]
-        stored = [msgspec.json.decode(value, type=dict[str, object]) for value in values]
-        return msgspec.convert([{_FIELDS.get(name, name): one[name] for name in one} for one in stored], list[Member])
+        return [_member(value) for value in values]
     except (struct.error, KeyError, OverflowError, ValueError):
         return []
+
+
+def _newest_root(database: bytes | mmap.mmap, page_bytes: int) -> int:
+    """Return the root page of the later transaction. The first two pages each describe one."""
+    metas = [struct.unpack_from("<Q24xQ", database, page + 32) for page in (0, page_bytes)]
+    _transaction, root = max((transaction, root) for root, transaction in metas)
+    return int(root)
+
+
+def _member(value: bytes) -> Member:
+    stored = msgspec.json.decode(value, type=dict[str, object])
+    return msgspec.convert({_FIELDS.get(name, name): field for name, field in stored.items()}, Member)
 
 
 def _leaves(database: bytes | mmap.mmap, first: int, page_bytes: int) -> Iterator[tuple[bytes, tuple[int, int]]]:
@@ -49,7 +61,8 @@ def _leaves(database: bytes | mmap.mmap, first: int, page_bytes: int) -> Iterato
     seen = 0
     for page in pages:
         flags, count = struct.unpack_from("<HH", database, page + 8)
-        if (seen := seen + count) > _ELEMENTS_MAX:
+        seen += count
+        if seen > _ELEMENTS_MAX:
             raise ValueError("too many elements")
         for element in range(page + _HEADER_BYTES, page + _HEADER_BYTES * (count + 1), _HEADER_BYTES):
             if flags & _BRANCH:

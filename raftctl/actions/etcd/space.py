@@ -69,7 +69,9 @@ class Threshold(NamedTuple):
         number = float(found["number"])
         if found["percent"]:
             return cls(share=number / 100)
-        return cls(size_bytes=int(number * (1024 if found["binary"] else 1000) ** ("KMG".index(found["unit"].upper()) + 1)))
+        base = 1024 if found["binary"] else 1000
+        power = "KMG".index(found["unit"].upper()) + 1
+        return cls(size_bytes=int(number * base**power))
 
     def is_met_by(self, status: NodeStatus) -> bool:
         etcd = _etcd(status)
@@ -109,21 +111,14 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
 
     # etcd counts space as unused only after further writes, which a full database refuses
     is_full = observed.has_alarm("nospace")
-    return [action(status) for status in chosen if threshold is None or is_full or threshold.is_met_by(status)]
+    if threshold is not None and not is_full:
+        chosen = [status for status in chosen if threshold.is_met_by(status)]
+    return [action(status) for status in chosen]
 
 
 def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
-    alarms = [(alarm.node, alarm.code) for status in observed.statuses for alarm in status.alarms]
-    full = [
-        f"node {status.node_id} uses {human_bytes(etcd.in_use_bytes)} of {human_bytes(etcd.quota_bytes)}"
-        for status in observed.statuses
-        if (etcd := _etcd(status)).quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes
-    ]
-    # A compaction may have to wait for these alarms, and etcd raises `nospace` again by itself.
-    blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
-    revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
-    free = Advice(Command("compact", upto=revision), "then", Command("defragment"))
-    more = "if that frees too little, delete keys and repeat both commands"
+    raised = [alarm for status in observed.statuses for alarm in status.alarms]
+    alarms = [(alarm.node, alarm.code) for alarm in raised]
     return Action(
         name="clear_alarms",
         what=f"clear the alarms of cluster {observed.cluster}",
@@ -134,18 +129,30 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
         cluster=observed.cluster,
         send=lambda: client.clear_alarms(alarms),
         seen=lambda after: None if any(status.alarms for status in after.statuses) else "there is no alarm",
-        findings=[
-            has_leader(observed),
-            finding(
-                "space-free",
-                not full or blocks_compaction,
-                listed(full) if full else "every member has enough free quota",
-                f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use, unless another alarm is raised",
-                hint=Advice(free, more, "or restart the members with a larger --quota-backend-bytes"),
-            ),
-            _has_equal_data(client, observed),
-        ],
-        steps=[f"alarms: {alarm_names(alarm for status in observed.statuses for alarm in status.alarms)}"],
+        findings=[has_leader(observed), _has_free_quota(observed), _has_equal_data(client, observed)],
+        steps=[f"alarms: {alarm_names(raised)}"],
+    )
+
+
+def _has_free_quota(observed: Observation) -> Finding:
+    full = []
+    for status in observed.statuses:
+        etcd = _etcd(status)
+        if etcd.quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes:
+            full.append(f"node {status.node_id} uses {human_bytes(etcd.in_use_bytes)} of {human_bytes(etcd.quota_bytes)}")
+    # A compaction may have to wait for these alarms, and etcd raises `nospace` again by itself.
+    blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
+    revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
+    return finding(
+        "space-free",
+        not full or blocks_compaction,
+        listed(full) if full else "every member has enough free quota",
+        f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use, unless another alarm is raised",
+        hint=Advice(
+            Advice(Command("compact", upto=revision), "then", Command("defragment")),
+            "if that frees too little, delete keys and repeat both commands",
+            "or restart the members with a larger --quota-backend-bytes",
+        ),
     )
 
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -42,37 +41,62 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
     """
     client = session.etcd
     nodes = [status.node_id for status in observed.of_members]
-    found = ask_each(client.metrics, nodes)
-    peers = {node: one.peer_urls[0] for node, one in client.listed_members().items() if node in nodes and one.peer_urls}
-    is_open = ask_each(lambda node: accepts_connections(peers[node], session.settings.poll_timeout_s), [*peers])
+    metrics = ask_each(client.metrics, nodes)
+    peer_urls = _peer_urls(session, nodes)
     is_thorough = not only_judged and (session.output.wide or session.flags.timeout is not None)
     hashes, hashes_error = _hashes(session, observed, is_thorough=is_thorough)
-    differing = {*hashes} - {*confirmed} if (confirmed := agreeing(observed, hashes)) else set()
-    full = observed.view if observed.has_alarm("nospace") else None
     judged = Vitals(
-        metrics={node: one for node, one in found.items() if isinstance(one, Metrics)},
-        metrics_error=next((one.message for one in found.values() if isinstance(one, CtlError)), ""),
+        metrics={node: one for node, one in metrics.items() if isinstance(one, Metrics)},
+        metrics_error=next((one.message for one in metrics.values() if isinstance(one, CtlError)), ""),
         certificates=_served_certificates(session, client, observed),
-        peer_urls={node: PeerUrl(url, is_open[node] is True) for node, url in peers.items()},
+        peer_urls=peer_urls,
         own_options=_own_options(session),
         hashes=hashes,
         hashes_error=hashes_error,
-        differing=differing.pop() if len(differing) == 1 else None,
-        is_compacted=bool(full and full.etcd and client.is_compacted(full.node_id, full.etcd.revision)),
+        differing=_only_differing(observed, hashes),
+        is_compacted=_is_full_and_compacted(client, observed),
     )
     if only_judged:
         return judged
-    usage: list[PrefixUsage] = []
-    why = "no member answers"
-    if source := min(observed.of_members, key=lambda one: (observed.lag(one.node_id) or 0, one.leads), default=None):
-        read_for_s = min(session.deadline.left_s / 2, math.inf if is_thorough or is_nearly_full(source) else _READ_FOR_S)
-        try:
-            usage = client.usage(source.node_id, read_for_s)
-            why = ""
-        except CtlError as error:
-            why = error.message
+    usage, usage_error = _usage(session, observed, is_thorough=is_thorough)
     certificates = [*_own_certificates(session), *judged.certificates]
-    return msgspec.structs.replace(judged, usage=usage, usage_error=why, certificates=certificates)
+    return msgspec.structs.replace(judged, usage=usage, usage_error=usage_error, certificates=certificates)
+
+
+def _peer_urls(session: Session, nodes: Sequence[int]) -> dict[int, PeerUrl]:
+    """Return the first peer URL of each of these members, and whether it accepts connections."""
+    members = session.etcd.listed_members()
+    urls = {node: member.peer_urls[0] for node, member in members.items() if node in nodes and member.peer_urls}
+    is_open = ask_each(lambda node: accepts_connections(urls[node], session.settings.poll_timeout_s), [*urls])
+    return {node: PeerUrl(url, is_open[node] is True) for node, url in urls.items()}
+
+
+def _only_differing(observed: Observation, hashes: dict[int, str]) -> int | None:
+    """Return the member whose hash differs from that of a majority, if there is exactly one."""
+    confirmed = agreeing(observed, hashes)
+    differing = [node for node in hashes if node not in confirmed]
+    return differing[0] if confirmed and len(differing) == 1 else None
+
+
+def _is_full_and_compacted(client: EtcdClient, observed: Observation) -> bool:
+    status = observed.view
+    if not observed.has_alarm("nospace") or status is None or status.etcd is None:
+        return False
+    return client.is_compacted(status.node_id, status.etcd.revision)
+
+
+def _usage(session: Session, observed: Observation, *, is_thorough: bool) -> tuple[list[PrefixUsage], str]:
+    """Return the usage by prefix, or why there is none. The member with the least lag is asked, if possible a follower."""
+    if not observed.of_members:
+        return [], "no member answers"
+    source = min(observed.of_members, key=lambda one: (observed.lag(one.node_id) or 0, one.leads))
+    read_for_s = session.deadline.left_s / 2
+    if not is_thorough and not is_nearly_full(source):
+        read_for_s = min(read_for_s, _READ_FOR_S)
+    try:
+        return session.etcd.usage(source.node_id, read_for_s), ""
+    except CtlError as error:
+        return [], error.message
 
 
 def _hashes(session: Session, observed: Observation, *, is_thorough: bool) -> tuple[dict[int, str], str]:
@@ -114,14 +138,17 @@ def _served_certificates(session: Session, client: EtcdClient, observed: Observa
     settings = session.settings
     files = Tls(settings.cacert, settings.cert, settings.key, direct=True)
     places = [(node.node_id, "server", node.management) for node in observed.nodes]
-    places += [(node, "peer", url) for node, one in sorted(client.listed_members().items()) for url in one.peer_urls[:1]]
+    for node, member in sorted(client.listed_members().items()):
+        if member.peer_urls:
+            places.append((node, "peer", member.peer_urls[0]))
 
     def ask(place: tuple[int | None, str, str]) -> CertificateInUse:
+        node, use, url = place
         with contextlib.suppress(NotSentError):
-            return _in_use(*place, presented(place[2], files, settings.poll_timeout_s))
-        return CertificateInUse(*place)
+            return _in_use(node, use, url, presented(url, files, settings.poll_timeout_s))
+        return CertificateInUse(node, use, url)
 
-    return call_all(ask, [place for place in places if place[2].startswith("https:")])
+    return call_all(ask, [(node, use, url) for node, use, url in places if url.startswith("https:")])
 
 
 def _in_use(node: int | None, use: str, where: str, one: Certificate) -> CertificateInUse:
