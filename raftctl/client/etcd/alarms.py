@@ -29,7 +29,8 @@ def code_of(member: int, name: str, numbers: Mapping[int, int]) -> tuple[int | N
     The node is None if etcd cannot tell which member the alarm is about, or if that member was removed.
     """
     node = numbers.get(member)
-    return node, name if node is not None or not member else LEFTOVER_ALARM
+    was_removed = member != 0 and node is None
+    return node, LEFTOVER_ALARM if was_removed else name
 
 
 def alarms_of(

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.etcd.metrics import metrics_of
-from raftctl.client.etcd.protobuf import decode, encode, texts
+from raftctl.client.etcd.protobuf import decode, encode, text
 from raftctl.client.http import Http
 from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
@@ -37,7 +37,9 @@ _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNOREC
 _PROBE_TIMEOUT_S: Final = 2.0
 _LOGIN_PAUSE_S: Final = 3.0
 """The time between two logins at a member that gives no token."""
-_DENIED: Final = frozenset({"unauthorized", "forbidden"})
+_DENIALS: Final = {"UNAUTHENTICATED": "unauthorized", "PERMISSION_DENIED": "forbidden"}
+"""raftctl's error code for each gRPC status that denies access."""
+_DENIED: Final = frozenset(_DENIALS.values())
 _MAY_BE_DONE: Final = Advice("it may have been carried out", see("status"))
 _SILENT: Final = Advice(
     "the member may hang, or may have been started without a quorum", "check its log, and start the other members"
@@ -186,7 +188,8 @@ class Channels:
         try:
             return send(used)
         except CtlError as error:
-            if self._login is None or error.code not in _DENIED or (used and error.code == "forbidden"):
+            lacks_role = bool(used) and error.code == "forbidden"  # a new token of the same user would not help
+            if self._login is None or error.code not in _DENIED or lacks_role:
                 raise
             if used and self._login.token == used:
                 self.log_out()  # a token expires after some idle minutes
@@ -241,11 +244,11 @@ class Channels:
             try:
                 reply = call(encode({1: login.user, 2: login.password}), timeout=limit_s)
             except self._grpc.RpcError as error:
-                text = error.details() or ""
-                is_down = error.code().name == "UNAVAILABLE" and "etcdserver" not in text
-                if "learner" in text or (is_down and place != url):
+                details = error.details() or ""
+                is_down = error.code().name == "UNAVAILABLE" and "etcdserver" not in details
+                if "learner" in details or (is_down and place != url):
                     continue
-                if "not enabled" in text:
+                if "not enabled" in details:
                     return _FailedLogin(None)
                 failed = self._error(error, place, limit_s, is_change=False)
                 if is_down:
@@ -253,7 +256,7 @@ class Channels:
                 if failed.code in _DENIED:
                     raise failed from None
                 return _FailedLogin(_unfinished_login(url, failed), time.monotonic() + _LOGIN_PAUSE_S)
-            login.token = "".join(texts(decode(reply), 2)[-1:])
+            login.token = text(decode(reply), 2)
             return None
         message = f"{url} is a learner, which cannot handle a login"
         return _FailedLogin(CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL"))
@@ -280,48 +283,49 @@ class Channels:
     @functools.cached_property
     def _credentials(self) -> Any:
         tls = self._tls
-        parts = []
-        for path in (tls.cacert or _authorities_of_system(), tls.key, tls.cert):
-            with os_errors_as("config", f"{path} cannot be read"):
-                parts.append(None if path is None else path.read_bytes())
-        if (parts[1] is None) != (parts[2] is None):
+        authorities = _contents(tls.cacert or _authorities_of_system())
+        key = _contents(tls.key)
+        certificate = _contents(tls.cert)
+        if (key is None) != (certificate is None):
             raise CtlError("config", "a client certificate needs its key", hint="name both: --cert FILE --key FILE")
-        return self._grpc.ssl_channel_credentials(*parts)
+        return self._grpc.ssl_channel_credentials(authorities, key, certificate)
 
     def _error(self, error: Any, url: str, within_s: float, *, is_change: bool) -> CtlError:
-        code = error.code().name
-        message = _PLACE.sub("", printable(str(error.details() or code)).rpartition("last error: ")[2])[:_TEXT_MAX]
-        hint: Hint
-        kind, hint = ("outcome_unknown", _MAY_BE_DONE) if is_change else ("unreachable", _SILENT)
-        if code == "DEADLINE_EXCEEDED":
-            return CtlError(kind, f"{url} did not reply within {within_s:.3g} s", hint=hint)
-        if code == "UNIMPLEMENTED":
-            return CtlError(
-                "not_an_endpoint",
-                f"{url} does not support this request: {message}",
-                hint="check that it is a client URL of etcd 3.4 or later",
-            )
-        if "etcdserver" not in message and code == "UNAVAILABLE":
-            if is_change and not _NOT_SENT.search(error.details() or ""):
-                return CtlError(kind, f"{url} sent no reply: {message}", hint=hint)
-            if "Socket closed" in message:
-                other = "http" if url.startswith("https:") else "https"
-                return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other} in its URL")
-            if url.startswith("https:") and _OF_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
-                return why
-            hint = Advice(
-                "check that etcd runs, and that this is its client URL", "for TLS, pass --cacert, --cert and --key"
-            )
-            return CtlError("unreachable", f"{url}: {message}", hint=hint, measured={"cause": message})
-        for part, known, advice in (("timed out", kind, hint), ("server stopped", kind, hint), *_BY_TEXT):
+        """Translate an error of grpcio."""
+        status = error.code().name
+        details = str(error.details() or status)
+        message = _PLACE.sub("", printable(details).rpartition("last error: ")[2])[:_TEXT_MAX]
+        is_from_etcd = "etcdserver" in message
+
+        if status == "DEADLINE_EXCEEDED":
+            return _no_reply(f"{url} did not reply within {within_s:.3g} s", is_change=is_change)
+        if status == "UNIMPLEMENTED":
+            hint = "check that it is a client URL of etcd 3.4 or later"
+            return CtlError("not_an_endpoint", f"{url} does not support this request: {message}", hint=hint)
+        if status == "UNAVAILABLE" and not is_from_etcd:
+            if is_change and not _NOT_SENT.search(details):
+                return _no_reply(f"{url} sent no reply: {message}", is_change=True)
+            return self._connection_error(url, message)
+        if "timed out" in message or "server stopped" in message:
+            return _no_reply(f"{url}: {message}", is_change=is_change)
+        for part, code, advice in _BY_TEXT:
             if part in message:
-                return CtlError(known, f"{url}: {message}", hint=advice)
-        if code in {"UNAUTHENTICATED", "PERMISSION_DENIED"}:
-            return CtlError("unauthorized" if code == "UNAUTHENTICATED" else "forbidden", f"{url}: {message}", hint=_LOGIN)
-        has_begun = is_change and "etcdserver" not in message and code in {"UNKNOWN", "INTERNAL", "DATA_LOSS"}
-        return (
-            CtlError(kind, f"{url} failed: {message}", hint=hint) if has_begun else CtlError("refused", f"{url}: {message}")
-        )
+                return CtlError(code, f"{url}: {message}", hint=advice)
+        if status in _DENIALS:
+            return CtlError(_DENIALS[status], f"{url}: {message}", hint=_LOGIN)
+        if is_change and not is_from_etcd and status in {"UNKNOWN", "INTERNAL", "DATA_LOSS"}:
+            return _no_reply(f"{url} failed: {message}", is_change=True)
+        return CtlError("refused", f"{url}: {message}")
+
+    def _connection_error(self, url: str, message: str) -> CtlError:
+        has_tls = url.startswith("https:")
+        if "Socket closed" in message:
+            other = "http" if has_tls else "https"
+            return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other} in its URL")
+        if has_tls and _OF_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
+            return why
+        hint = Advice("check that etcd runs, and that this is its client URL", "for TLS, pass --cacert, --cert and --key")
+        return CtlError("unreachable", f"{url}: {message}", hint=hint, measured={"cause": message})
 
     @functools.cached_property
     def _http(self) -> Http:
@@ -345,6 +349,19 @@ class Channels:
             hint = "use an unexpired client certificate from a CA in etcd's --trusted-ca-file"
             return CtlError(error.code, f"{url} refuses the certificate {self._tls.cert}", hint=hint)
         return None
+
+
+def _no_reply(message: str, *, is_change: bool) -> CtlError:
+    if is_change:
+        return CtlError("outcome_unknown", message, hint=_MAY_BE_DONE)
+    return CtlError("unreachable", message, hint=_SILENT)
+
+
+def _contents(path: Path | None) -> bytes | None:
+    if path is None:
+        return None
+    with os_errors_as("config", f"{path} cannot be read"):
+        return path.read_bytes()
 
 
 def _authorities_of_system() -> Path | None:

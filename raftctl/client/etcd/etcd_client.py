@@ -133,22 +133,26 @@ class EtcdClient:
             reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
             return DigestReply(revision or header_of(reply).revision, hash_of(reply), "crc32c")
 
-        def positions() -> tuple[set[int], int]:
-            """Return the applied and committed indexes if all members report them, and the lowest revision."""
-            known = [one for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
-            indexes = {index for one in known for index in (one.applied, one.committed) if len(known) == len(nodes)}
-            return indexes, min((one.header.revision for one in known), default=0)
-
         found: dict[int, DigestReply | CtlError] = {}
         asks_present = False
         for attempt in range(_TRIES_MAX):
-            indexes, lowest = positions()
-            asks_present = at is None and (not asks_present if attempt else len(indexes) == 1)
-            replies = ask_each(functools.partial(ask, 0 if asks_present else at or lowest), nodes)
-            found = _comparable(replies, is_at_rest=len(indexes) == 1 and positions()[0] == indexes)
+            resting_at, lowest_revision = self._positions(nodes)
+            if at is None:
+                asks_present = (resting_at is not None) if attempt == 0 else not asks_present
+            revision = 0 if asks_present else (at or lowest_revision)
+            replies = ask_each(functools.partial(ask, revision), nodes)
+            has_rested = resting_at is not None and self._positions(nodes)[0] == resting_at
+            found = _comparable(replies, is_at_rest=has_rested)
             if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in found.values()):
                 break
         return found
+
+    def _positions(self, nodes: Sequence[int]) -> tuple[int | None, int]:
+        """Return the log entry at which all these members rest, or None; and the lowest revision of those that answer."""
+        statuses = [one for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
+        indexes = {one.applied for one in statuses} | {one.committed for one in statuses}
+        resting_at = indexes.pop() if len(statuses) == len(nodes) and len(indexes) == 1 else None
+        return resting_at, min((one.header.revision for one in statuses), default=0)
 
     def hashes(self, observed: Observation, wait_s: float) -> tuple[dict[int, str], str]:
         """Return the hash of each voter that answers, and why some of these hashes are missing."""
@@ -166,12 +170,12 @@ class EtcdClient:
         return self._channels.metrics(self._poller.urls[node], self._poll_timeout_s)
 
     def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
-        return {
-            node: {peer for peer, member in self._poller.members.items() if f"{member.id:x}" not in one.active_peers}
-            - {node}
-            for node, one in ask_each(self.metrics, nodes).items()
-            if isinstance(one, Metrics) and one.active_peers is not None
-        }
+        unreached = {}
+        for node, metrics in ask_each(self.metrics, nodes).items():
+            if isinstance(metrics, Metrics) and metrics.active_peers is not None:
+                ids = {peer: f"{member.id:x}" for peer, member in self._poller.members.items() if peer != node}
+                unreached[node] = {peer for peer, member_id in ids.items() if member_id not in metrics.active_peers}
+        return unreached
 
     def clocks(self, nodes: Sequence[int]) -> Mapping[int, tuple[float, float]]:  # noqa: ARG002 (etcd reports no time)
         return {}
@@ -185,8 +189,7 @@ class EtcdClient:
             if url is None:
                 raise CtlError("unreachable", f"node {node} does not answer")
             reported = self._status_at(url)
-            leads = reported.leader == reported.header.member
-            state = "leader" if leads else "learner" if reported.is_learner else "follower"
+            state = reported.state
             alarms = {name.lower() for member, name in reported.alarms if member == reported.header.member}
             now: dict[str, object] = {
                 "leader": {"leader": self._poller.numbers.get(reported.leader), "term": reported.term, "state": state},
@@ -271,7 +274,8 @@ class EtcdClient:
         return Place(member.name, f"{member.id:x}", member.peer_urls[0], client_url)
 
     def is_silent(self, url: str) -> bool:
-        return isinstance(reply := or_error(self._status_at, url), CtlError) and reply.code == "unreachable"
+        reply = or_error(self._status_at, url)
+        return isinstance(reply, CtlError) and reply.code == "unreachable"
 
     def answer_at(self, url: str) -> Status | None:
         """Return the status of whichever member answers at a URL, or None if no member answers.
@@ -362,21 +366,34 @@ class EtcdClient:
             CtlError: `not_observed` if the second reply is lost too.
         """
         leader = self._leader()
-        for is_again in (False, True):
-            try:
-                self._change("KV/Compact", encode({1: upto, 2: 1}), _REWRITE_S)
-            except CtlError as error:
-                if "has been compacted" in error.message:
-                    if is_again:
-                        break
-                    return _done("compact", leader, f"the history before revision {upto} is deleted already", changed=False)
-                if is_again and error.outcome_unknown:
-                    raise CtlError("not_observed", error.message, hint="it is safe to run the command again") from error
-                if not error.outcome_unknown:
-                    raise
-            else:
-                break
+        try:
+            is_changed = self._compact(upto)
+        except CtlError as error:
+            if not error.outcome_unknown:
+                raise
+            is_changed = True
+            self._compact_again(upto)
+        if not is_changed:
+            return _done("compact", leader, f"the history before revision {upto} is deleted already", changed=False)
         return _done("compact", leader, f"deleted the history before revision {upto}")
+
+    def _compact(self, upto: int) -> bool:
+        """Send one request. Return False if the history was deleted already."""
+        try:
+            self._change("KV/Compact", encode({1: upto, 2: 1}), _REWRITE_S)
+        except CtlError as error:
+            if "has been compacted" not in error.message:
+                raise
+            return False
+        return True
+
+    def _compact_again(self, upto: int) -> None:
+        try:
+            self._compact(upto)
+        except CtlError as error:
+            if not error.outcome_unknown:
+                raise
+            raise CtlError("not_observed", error.message, hint="it is safe to run the command again") from error
 
     def append_entry(self, *, wait_s: float) -> None:  # noqa: ARG002 (the call has its own timeout)
         self._read("Maintenance/Alarm")  # etcd appends an entry for this read, even while it refuses writes
@@ -390,7 +407,9 @@ class EtcdClient:
         """
         self.append_entry(wait_s=0)
         observed = await_last_entry(self.observe(), self.observe)
-        if stalls := [f"node {one} {why}" for one in self._poller.members if one != node and (why := observed.stall(one))]:
+        others = [one for one in self._poller.members if one != node]
+        stalls = [f"node {one} {why}" for one in others if (why := observed.stall(one))]
+        if stalls:
             message = f"refused to defragment node {node}: {listed(stalls)}"
             raise CtlError("refused", message, hint=see("doctor"), rule_ids=["all-caught-up"])
         self._away_from(node)
@@ -401,16 +420,7 @@ class EtcdClient:
         except CtlError as error:
             if not error.outcome_unknown:
                 raise
-            silent = "does not answer now, so it may be rewriting its database or have crashed"
-            state = silent if self.is_silent(url) else "answers"
-            hint = Advice(
-                "read the member's log",
-                "if its disk is full, free some space, delete member/snap/db.tmp* and restart the member",
-                "do not defragment another member until this one accepts writes",
-                see("status"),
-            )
-            message = f"the defragmentation of node {node} has not finished: {error.message}. The member {state}"
-            raise CtlError("not_observed", message, hint=hint) from error
+            raise _unfinished_defragmentation(node, error, is_silent=self.is_silent(url)) from error
         again = poll(_ELECTED_S)
         while (lag := self.observe().lag(node)) is None or lag > CAUGHT_UP_LAG:
             if not again():
@@ -431,8 +441,9 @@ class EtcdClient:
         leader = self._leader()
         cleared = self.clear_alarms_if(lambda member, name: code_of(member, name, self._poller.numbers) in alarms)
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
-        if isinstance(error := or_error(self._change, "Lease/LeaseGrant", encode({1: 1})), CtlError):
-            raise CtlError(error.code, f"{what}, but a write failed: {error.message}", hint=error.hint)
+        reply = or_error(self._change, "Lease/LeaseGrant", encode({1: 1}))
+        if isinstance(reply, CtlError):
+            raise CtlError(reply.code, f"{what}, but a write failed: {reply.message}", hint=reply.hint)
         return _done("clear_alarms", leader, f"{what}; writes are accepted", changed=cleared > 0)
 
     def clear_alarms_if(self, is_meant: Callable[[int, str], bool]) -> int:
@@ -443,7 +454,9 @@ class EtcdClient:
         self.observe()
         count = 0
         for data in blobs(decode(self._read("Maintenance/Alarm")), 2):
-            member, kind = (number(decode(data), field) for field in (1, 2))
+            alarm = decode(data)
+            member = number(alarm, 1)
+            kind = number(alarm, 2)
             if is_meant(member, NUMBERS.get(kind, "")):
                 self._change("Maintenance/Alarm", encode({1: 2, 2: member, 3: kind}))
                 count += 1
@@ -501,7 +514,8 @@ class EtcdClient:
         """
         url = self._poller.urls[node]
         reply = self._channels.read(url, method, request, within_s=self._call_s if within_s is None else within_s)
-        if (member := header_of(reply).member) and self._poller.numbers.get(member) != node:
+        member = header_of(reply).member
+        if member and self._poller.numbers.get(member) != node:
             hint = "make the members' own addresses reachable, or give the context one endpoint for each member"
             raise CtlError("other_node", f"{url} leads to the member {member:x}, not to node {node}", hint=hint)
         return reply
@@ -521,15 +535,29 @@ def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bo
     """
     found = dict(replies)
     hashes = {node: one for node, one in replies.items() if isinstance(one, DigestReply)}
+    if not hashes:
+        return found
     places = {node: (one.index, one.digest.partition("-")[2]) for node, one in hashes.items()}
+    common_revision, common_compacted = statistics.mode(places.values())
     for node, (revision, compacted) in places.items():
-        common = statistics.mode(places.values())
-        if is_at_rest and revision != common[0]:
-            found[node] = msgspec.structs.replace(hashes[node], index=common[0])
-        elif (revision, compacted) != common:
+        if is_at_rest and revision != common_revision:
+            found[node] = msgspec.structs.replace(hashes[node], index=common_revision)
+        elif revision != common_revision or compacted != common_compacted:
             message = f"its hash (revision {revision}, compacted at {compacted}) cannot be compared with the other hashes"
             found[node] = CtlError("digest_not_available", message, hint="run the command again")
     return found
+
+
+def _unfinished_defragmentation(node: int, cause: CtlError, *, is_silent: bool) -> CtlError:
+    state = "does not answer now, so it may be rewriting its database or have crashed" if is_silent else "answers"
+    hint = Advice(
+        "read the member's log",
+        "if its disk is full, free some space, delete member/snap/db.tmp* and restart the member",
+        "do not defragment another member until this one accepts writes",
+        see("status"),
+    )
+    message = f"the defragmentation of node {node} has not finished: {cause.message}. The member {state}"
+    return CtlError("not_observed", message, hint=hint)
 
 
 def _agreed(action: str, leader: NodeStatus) -> ActionReply:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -79,19 +79,21 @@ class Identity:
         if not self.id:
             return 0
         before = self.known
-        revision = max(revisions.values(), default=0)
-        reached = sorted(revisions.get(voter, 0) for voter in peers)[-majority(len(peers))] if peers else 0
-        has_members = 2 * sum(urls in peers.values() for urls in before.peers.values()) > len(before.peers)
-        has_recovered = has_members and revision >= before.revision
-        if (is_latest and revision < before.revision) or (before.went_back and not has_recovered):
+        if _has_gone_back(before, peers, max(revisions.values(), default=0), is_latest=is_latest):
             known = msgspec.structs.replace(before, went_back=True)
         else:
-            highest = max(reached, before.revision)
-            known = KnownCluster(self.id, self._context or self.id, dict(nodes), "", dict(peers), highest)
+            known = KnownCluster(
+                id=self.id,
+                name=self._context or self.id,
+                nodes=dict(nodes),
+                peers=dict(peers),
+                revision=max(_reached_by_majority(peers, revisions), before.revision),
+            )
         self.urls = tuple({**nodes, **known.nodes})
         self.is_in_use = True
         self._known = known
-        is_due = time.monotonic() >= self._remember_at or known != msgspec.structs.replace(before, revision=known.revision)
+        is_only_revision_new = known == msgspec.structs.replace(before, revision=known.revision)
+        is_due = time.monotonic() >= self._remember_at or not is_only_revision_new
         if self._context is not None and is_due:
             remember(self._context, known)
             self._remember_at = time.monotonic() + _REMEMBER_EVERY_S
@@ -100,7 +102,9 @@ class Identity:
     def resume(self, cluster_id: str, urls: Iterable[str]) -> None:
         """Add the members from the journal of a run, unless the command is for a different cluster."""
         if self.id in {"", cluster_id}:
-            self.id, self.urls, self.is_in_use = cluster_id, (*self.urls, *urls), True
+            self.id = cluster_id
+            self.urls = (*self.urls, *urls)
+            self.is_in_use = True
 
     def follow(self, cluster_id: str, urls: Iterable[str]) -> None:
         """Switch to the cluster that has replaced the known cluster."""
@@ -120,3 +124,19 @@ class Identity:
             "if that is the right cluster, as after a restore",
             Command("context use", self._context),
         )
+
+
+def _has_gone_back(before: KnownCluster, peers: Mapping[int, tuple[str, ...]], revision: int, *, is_latest: bool) -> bool:
+    """Return whether the revision has gone back now, or went back earlier and the cluster has not recovered since."""
+    if revision < before.revision:
+        return is_latest or before.went_back
+    returned = [urls for urls in before.peers.values() if urls in peers.values()]
+    has_its_voters = 2 * len(returned) > len(before.peers)
+    return before.went_back and not has_its_voters
+
+
+def _reached_by_majority(voters: Collection[int], revisions: Mapping[int, int]) -> int:
+    if not voters:
+        return 0
+    highest_first = sorted((revisions.get(voter, 0) for voter in voters), reverse=True)
+    return highest_first[majority(len(voters)) - 1]

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from raftctl.client.etcd.protobuf import blobs, decode, number, texts
+from raftctl.client.etcd.protobuf import blobs, decode, number, text, texts
 
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 """Matches an alarm in a status. The member id is missing if etcd cannot tell which member the alarm is about."""
@@ -68,11 +68,21 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     quota_bytes: int = 0
     downgrade_to: str = ""
 
+    @property
+    def leads(self) -> bool:
+        return self.leader == self.header.member
+
+    @property
+    def state(self) -> str:
+        if self.leads:
+            return "leader"
+        return "learner" if self.is_learner else "follower"
+
 
 def header_of(reply: bytes) -> Header:
     parts = blobs(decode(reply), 1)
     fields = decode(parts[-1]) if parts else {}
-    return Header(*(number(fields, field) for field in (1, 2, 3)))
+    return Header(cluster=number(fields, 1), member=number(fields, 2), revision=number(fields, 3))
 
 
 def status_of(reply: bytes) -> Status:
@@ -81,7 +91,7 @@ def status_of(reply: bytes) -> Status:
     downgrade = decode(b"".join(blobs(fields, 13)))
     return Status(
         header=header_of(reply),
-        version="".join(texts(fields, 2)[-1:]),
+        version=text(fields, 2),
         size_bytes=number(fields, 3),
         leader=number(fields, 4),
         committed=number(fields, 5),
@@ -91,7 +101,7 @@ def status_of(reply: bytes) -> Status:
         in_use_bytes=number(fields, 9),
         is_learner=bool(number(fields, 10)),
         quota_bytes=number(fields, 12),
-        downgrade_to="".join(texts(downgrade, 2)[-1:]) if number(downgrade, 1) else "",
+        downgrade_to=text(downgrade, 2) if number(downgrade, 1) else "",
     )
 
 
@@ -101,8 +111,13 @@ def members_of(reply: bytes) -> tuple[Member, ...]:
 
 def _member(data: bytes) -> Member:
     fields = decode(data)
-    name = "".join(texts(fields, 2)[-1:])
-    return Member(number(fields, 1), name, texts(fields, 3), texts(fields, 4), bool(number(fields, 5)))
+    return Member(
+        id=number(fields, 1),
+        name=text(fields, 2),
+        peer_urls=texts(fields, 3),
+        client_urls=texts(fields, 4),
+        is_learner=bool(number(fields, 5)),
+    )
 
 
 def hash_of(reply: bytes) -> str:

@@ -24,11 +24,7 @@ def node_named(typed: str, members: Mapping[int, Member]) -> int:
         CtlError: `usage` if several members match; `not_found_here` if no member matches.
     """
     word = typed.strip()
-    found = [
-        number
-        for number, member in sorted(members.items())
-        if word in {str(number), member.name, str(member.id)} or word.lower().removeprefix("0x") == f"{member.id:x}"
-    ]
+    found = [number for number, member in sorted(members.items()) if _means(word, number, member)]
     if len(found) > 1:
         message = "; ".join(_described(number, members[number]) for number in found)
         raise usage(f"{word} can mean {len(found)} members: {message}", "name it by its id")
@@ -36,10 +32,16 @@ def node_named(typed: str, members: Mapping[int, Member]) -> int:
         return found[0]
     if word.isdigit():
         return node_number(word)  # the rules of the command report that there is no such member
-    known = ", ".join(f"{member.name or f'{member.id:x}'} ({number})" for number, member in sorted(members.items()))
+    names = {number: member.name or f"{member.id:x}" for number, member in sorted(members.items())}
+    known = ", ".join(f"{name} ({number})" for number, name in names.items())
     raise CtlError(
         "not_found_here", f"no member of etcd is called {printable(word)!r}", hint=f"members: {printable(known) or 'none'}"
     )
+
+
+def _means(word: str, number: int, member: Member) -> bool:
+    is_hexadecimal_id = word.lower().removeprefix("0x") == f"{member.id:x}"
+    return word in {str(number), member.name, str(member.id)} or is_hexadecimal_id
 
 
 def _described(number: int, member: Member) -> str:
@@ -70,7 +72,8 @@ def for_unstarted(number: int, member: Member) -> Advice:
 
 def options_to_join(name: str, initial_cluster: str) -> str:
     """Return the options with which a person starts a member that was added."""
-    own = ",".join(url for member, _, url in (one.partition("=") for one in initial_cluster.split(",")) if member == name)
+    entries = [entry.partition("=") for entry in initial_cluster.split(",")]
+    own = ",".join(url for member, _, url in entries if member == name)
     return (
         f"--name {name} --initial-advertise-peer-urls {own} "
         f"--initial-cluster {initial_cluster} --initial-cluster-state existing"

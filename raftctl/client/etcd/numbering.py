@@ -34,7 +34,8 @@ class Numbering:
                 last += 1
                 number = last
                 if member.name and member.name not in self._known:
-                    new[member.name] = self._known[member.name] = number
+                    self._known[member.name] = number
+                    new[member.name] = number
             numbers[member.id] = number
         if new:
             self._keep(new)

@@ -7,7 +7,7 @@ the follower's own applied index.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -29,8 +29,22 @@ from raftctl.config.endpoint_url import has_loopback_host, host_and_port
 from raftctl.errors import CtlError
 
 _REPORTED: Final = (
-    *("cluster", "cluster_id", "node_id", "incarnation", "version", "advertised", "state", "term", "leader", "last_log"),
-    *("committed", "applied", "membership", "alarms", "replication", "etcd"),
+    "cluster",
+    "cluster_id",
+    "node_id",
+    "incarnation",
+    "version",
+    "advertised",
+    "state",
+    "term",
+    "leader",
+    "last_log",
+    "committed",
+    "applied",
+    "membership",
+    "alarms",
+    "replication",
+    "etcd",
 )
 """The fields of a node's status that have a meaning on etcd."""
 _OF_LOGIN: Final = frozenset({"no_leader", "unauthorized", "forbidden"})
@@ -52,9 +66,34 @@ class Reply(msgspec.Struct, frozen=True):
         return f"{self.status.header.cluster:x}"
 
     @property
+    def member_id(self) -> int:
+        return self.status.header.member
+
+    @property
     def is_alone(self) -> bool:
         """Whether the member leads a cluster that has no other member."""
         return [member.id for member in self.members] == [self.status.leader] and not self.is_balancer
+
+
+@dataclass
+class _Answers:
+    """The replies and the failures of one poll so far. `meant` is the id of the cluster that the command is for."""
+
+    meant: str
+    replies: list[Reply]
+    failed: dict[str, NodeError]
+
+    @property
+    def own(self) -> list[Reply]:
+        return [reply for reply in self.replies if reply.cluster_id == self.meant]
+
+    @property
+    def foreign(self) -> list[Reply]:
+        return [reply for reply in self.replies if reply.cluster_id != self.meant]
+
+    def not_asked(self, urls: Sequence[str]) -> list[str]:
+        asked = {host_and_port(url) for url in self.failed} | {host_and_port(reply.url) for reply in self.replies}
+        return [url for url in urls if host_and_port(url) not in asked]
 
 
 @dataclass
@@ -76,66 +115,84 @@ class Poller:
     """The members by number, as they were last listed."""
 
     def observe(self, within_s: float) -> Observation:
-        """Poll all endpoints, then the members that no endpoint led to. The URLs of a member are tried in turn.
-
-        If no endpoint lists the members, the members that were last seen are asked, because a runbook may
-        have stopped the only endpoint. That fallback is not used at the first contact if an endpoint belongs
-        to another cluster.
-        """
+        """Poll all endpoints, then the members that no endpoint led to. The URLs of a member are tried in turn."""
         replies, failed = self._ask(self.endpoints, within_s)
         meant = self.identity.meant_among([reply.cluster_id for reply in replies])
+        answers = _Answers(meant, replies, failed)
+        if self._needs_remembered_members(answers):
+            self._ask_also(answers, answers.not_asked(self.identity.urls), within_s)
+        members = _newest_members(answers.own)
+        while urls := self._next_urls(answers, members):
+            self._ask_also(answers, urls, within_s)
+        return self._observation(answers, members)
 
-        def ask_also(urls: Sequence[str]) -> None:
-            more, more_failed = self._ask(urls, within_s)
-            replies.extend(more)
-            failed.update(more_failed)
+    def _needs_remembered_members(self, answers: _Answers) -> bool:
+        """Return whether to ask the members that were last seen, because the endpoints may not show the whole cluster.
 
-        def not_asked(urls: Sequence[str]) -> list[str]:
-            asked = {host_and_port(url) for url in (*failed, *(reply.url for reply in replies))}
-            return [url for url in urls if host_and_port(url) not in asked]
-
-        may_look_further = self.identity.is_in_use or all(reply.cluster_id == meant for reply in replies)
+        A runbook may have stopped the only endpoint, or an endpoint may have lost its data. These members are not
+        asked at the first contact if an endpoint belongs to another cluster.
+        """
+        if answers.foreign and not self.identity.is_in_use:
+            return False
         known = self.identity.known
-        is_older = all(reply.status.header.revision < known.revision for reply in replies if reply.cluster_id == meant)
-        if may_look_further and (not _listed(replies, meant) or is_older or known.went_back):
-            ask_also(not_asked(self.identity.urls))
-        members = _listed(replies, meant)
-        while True:
-            own = [reply for reply in replies if reply.cluster_id == meant]
-            answered = {reply.status.header.member for reply in own if not reply.is_balancer}
-            urls = [url for member in members if member.id not in answered for url in not_asked(self.urls_of(member))[:1]]
-            if not urls:
-                break
-            ask_also(urls)
-        alone = {reply.status.header.member: reply for reply in own if reply.is_alone and len(members) > 1}
-        own = [reply for reply in own if reply.status.header.member not in alone]
-        numbers = self.numbering.of(members)
-        self.members = {numbers[member.id]: member for member in members}
-        at = {reply.status.header.member: reply for reply in sorted(own, key=lambda one: one.is_balancer)[::-1]}
-        self.urls |= {numbers[member]: reply.url for member, reply in at.items() if member in numbers}
-        members = tuple(msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in members)
-        view = _view(own, members, numbers)
-        rows = [
-            _alone(alone[member.id], member, view)
-            if member.id in alone
-            else self._row(member, at.get(member.id), failed, view)
-            for member in members
-        ]
-        absent = {url for member in members if member.id not in at for url in member.client_urls}
-        hint = _RESTORED_APART if own else self.identity.hint
-        foreign = [reply for reply in replies if reply.cluster_id != meant]
-        rows += [_foreign(reply, meant, hint) for reply in foreign if reply.url in {*self.endpoints, *absent}]
-        rows += [_unlisted(reply) for member, reply in at.items() if member not in numbers]
-        places = {host_and_port(url) for member in members for url in member.client_urls}
-        # A remembered member whose login fails says more than an endpoint that is down.
-        without_login = [] if members else [url for url, error in failed.items() if error.code in _OF_LOGIN]
-        rows += [
+        is_older = all(reply.status.header.revision < known.revision for reply in answers.own)
+        return not _newest_members(answers.own) or is_older or known.went_back
+
+    def _next_urls(self, answers: _Answers, members: Sequence[Member]) -> list[str]:
+        """Return one untried URL of each member that has not answered directly."""
+        answered = {reply.member_id for reply in answers.own if not reply.is_balancer}
+        untried = [answers.not_asked(self.urls_of(member)) for member in members if member.id not in answered]
+        return [urls[0] for urls in untried if urls]
+
+    def _ask_also(self, answers: _Answers, urls: Sequence[str], within_s: float) -> None:
+        replies, failed = self._ask(urls, within_s)
+        answers.replies += replies
+        answers.failed |= failed
+
+    def _observation(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
+        """Remember the members and where they answered. Return a row for each member, then the other rows."""
+        split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and len(listed) > 1}
+        replies = [reply for reply in answers.own if reply.member_id not in split_off]
+        reply_of = _best_replies(replies)
+
+        numbers = self.numbering.of(listed)
+        self.members = {numbers[member.id]: member for member in listed}
+        self.urls |= {numbers[member_id]: reply.url for member_id, reply in reply_of.items() if member_id in numbers}
+        members = [msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in listed]
+
+        view = _view(replies, members, numbers)
+        rows = []
+        for member in sorted(members, key=lambda member: numbers[member.id]):
+            if member.id in split_off:
+                rows.append(_alone(split_off[member.id], member, view))
+            elif member.id in reply_of:
+                rows.append(self._answering(reply_of[member.id], member, view))
+            else:
+                rows.append(_silent(answers.failed, member, view))
+        rows += self._foreign_rows(answers, members, answering=reply_of.keys())
+        rows += [_unlisted(reply) for member_id, reply in reply_of.items() if member_id not in numbers]
+        rows += self._failed_endpoints(answers.failed, members)
+        went_back_from = self._learn(members, [reply.status for reply in replies])
+        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
+
+    def _foreign_rows(self, answers: _Answers, members: Sequence[Member], answering: Collection[int]) -> list[NodeReport]:
+        """Return a row for each member of another cluster that answers at an endpoint, or in place of a member."""
+        of_absent = [url for member in members if member.id not in answering for url in member.client_urls]
+        expected = {*self.endpoints, *of_absent}
+        hint = _RESTORED_APART if answering else self.identity.hint
+        return [_foreign(reply, answers.meant, hint) for reply in answers.foreign if reply.url in expected]
+
+    def _failed_endpoints(self, failed: Mapping[str, NodeError], members: Sequence[Member]) -> list[NodeReport]:
+        """Return a row for each endpoint that has failed and is no member's URL."""
+        shown = set(self.endpoints)
+        if not members:  # a remembered member whose login fails says more than an endpoint that is down
+            shown |= {url for url, error in failed.items() if error.code in _OF_LOGIN}
+        of_members = {host_and_port(url) for member in members for url in member.client_urls}
+        return [
             NodeReport(node_id=None, management=url, error=error)
             for url, error in failed.items()
-            if url in (*self.endpoints, *without_login) and host_and_port(url) not in places
+            if url in shown and host_and_port(url) not in of_members
         ]
-        rows.sort(key=lambda row: row.node_id or 1 << 32)
-        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=self._learn(members, [one.status for one in own]))
 
     def _learn(self, members: Sequence[Member], statuses: Sequence[Status]) -> int:
         """Pass a poll to `Identity.learn`, and return the result."""
@@ -146,7 +203,7 @@ class Poller:
             {url: numbers[member.id] for member in members for url in member.client_urls},
             {numbers[member.id]: member.peer_urls for member in members if not member.is_learner},
             {numbers[one.header.member]: one.header.revision for one in statuses if one.header.member in numbers},
-            is_latest=any(one.leader == one.header.member and one.applied >= one.committed for one in statuses),
+            is_latest=any(one.leads and one.applied >= one.committed for one in statuses),
         )
 
     @property
@@ -168,22 +225,8 @@ class Poller:
         return status
 
     def _ask(self, urls: Sequence[str], within_s: float) -> tuple[list[Reply], dict[str, NodeError]]:
-        def ask(url: str) -> Reply:
-            try:
-                status = self.status_at(url, within_s)
-                if self.needs_quota and not status.quota_bytes:
-                    with contextlib.suppress(CtlError):
-                        metrics = self.channels.metrics(url, within_s) or Metrics()
-                        status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
-                reply = b"" if status.is_learner else self.channels.read(url, "Cluster/MemberList", within_s=within_s)
-                members = members_of(reply)  # a learner cannot list the members
-                own = [one for member in members if member.id == status.header.member for one in member.client_urls]
-                sightings.note(f"{status.header.cluster:x}", own)  # the endpoint may differ from the member's own URLs
-                return Reply(url, status, members, header_of(reply).member not in {0, status.header.member})
-            except ValueError as error:
-                raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error
-
-        found = ask_each(ask, [*dict.fromkeys(urls)])
+        """Return the replies, and the error at each other URL."""
+        found = ask_each(lambda url: self._reply_at(url, within_s), [*dict.fromkeys(urls)])
         failed = {
             url: NodeError(reply.code, reply.message, reply.hint, str(reply.measured.get("cause", "")))
             for url, reply in found.items()
@@ -191,14 +234,23 @@ class Poller:
         }
         return [reply for reply in found.values() if isinstance(reply, Reply)], failed
 
-    def _row(self, member: Member, reply: Reply | None, failed: Mapping[str, NodeError], view: _View) -> NodeReport:
-        number = view.numbers[member.id]
-        if reply is None:
-            silent = {host_and_port(url): error for url, error in failed.items()}
-            error = next((silent[place] for url in member.client_urls if (place := host_and_port(url)) in silent), None)
-            never = NodeError("not_started", "was added, but has never started", for_unstarted(number, member))
-            error = error or (never if not member.name else NodeError("unreachable", "another member answers at its URL"))
-            return view.row(member, view.membership.nodes[number].management, error=error)
+    def _reply_at(self, url: str, within_s: float) -> Reply:
+        try:
+            status = self.status_at(url, within_s)
+            if self.needs_quota and not status.quota_bytes:
+                with contextlib.suppress(CtlError):
+                    metrics = self.channels.metrics(url, within_s) or Metrics()
+                    status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
+            # A learner cannot list the members.
+            listing = b"" if status.is_learner else self.channels.read(url, "Cluster/MemberList", within_s=within_s)
+            members = members_of(listing)
+            own_urls = [one for member in members if member.id == status.header.member for one in member.client_urls]
+            sightings.note(f"{status.header.cluster:x}", own_urls)  # the endpoint may differ from the member's own URLs
+            return Reply(url, status, members, is_balancer=header_of(listing).member not in {0, status.header.member})
+        except ValueError as error:
+            raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error
+
+    def _answering(self, reply: Reply, member: Member, view: _View) -> NodeReport:
         status = self._status(member, reply.status, view)
         document = msgspec.to_builtins(status, str_keys=True)
         raw = {"engine": "etcd"} | {key: document[key] for key in _REPORTED if document[key] is not None}
@@ -220,7 +272,7 @@ class Poller:
             incarnation=f"{member.id:x}",
             version=reported.version,
             advertised=view.membership.nodes[number],
-            state="leader" if leads else "learner" if reported.is_learner else "follower",
+            state=reported.state,
             term=reported.term,
             leader=leader,
             last_log=entry(reported.committed),
@@ -264,15 +316,11 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
     membership = models.Membership(
         configs=(tuple(sorted(numbers[member.id] for member in members if not member.is_learner)),),
         learners=tuple(sorted(numbers[member.id] for member in members if member.is_learner)),
-        nodes={
-            numbers[member.id]: models.Address(
-                next(iter(member.peer_urls), "").partition("://")[2], next(iter(member.client_urls), "")
-            )
-            for member in members
-        },
+        nodes={numbers[member.id]: _address(member) for member in members},
         incarnations={numbers[member.id]: (f"{member.id:x}",) for member in members},
     )
-    leading = [reply.status for reply in replies if reply.status.leader == reply.status.header.member]
+    statuses = [reply.status for reply in replies]
+    leading = [status for status in statuses if status.leads]
     committed = max((status.committed for status in leading), default=0)
     replication = {
         numbers[status.header.member]: models.Replication(
@@ -280,12 +328,37 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
             lag=max(0, committed - status.applied),
             state="replicate",
         )
-        for status in (reply.status for reply in replies)
-        if status.header.member in numbers and status.header.member != status.leader
+        for status in statuses
+        if status.header.member in numbers and not status.leads
     }
-    answering = frozenset(reply.status.header.member for reply in replies) & numbers.keys()
-    alarm_source = next((status.header.member for status in leading), min(answering, default=None))
+    answering = frozenset(reply.member_id for reply in replies) & numbers.keys()
+    alarm_source = leading[0].header.member if leading else min(answering, default=None)
     return _View(numbers, membership, replication, answering, alarm_source)
+
+
+def _address(member: Member) -> models.Address:
+    peer_url = member.peer_urls[0] if member.peer_urls else ""
+    client_url = member.client_urls[0] if member.client_urls else ""
+    return models.Address(raft=peer_url.partition("://")[2], management=client_url)
+
+
+def _best_replies(replies: Sequence[Reply]) -> dict[int, Reply]:
+    """Return one reply for each member id: the first direct reply, or else the first that came through a balancer."""
+    best_first = sorted(replies, key=lambda reply: reply.is_balancer)
+    return {reply.member_id: reply for reply in reversed(best_first)}
+
+
+def _silent(failed: Mapping[str, NodeError], member: Member, view: _View) -> NodeReport:
+    node = view.numbers[member.id]
+    error_at = {host_and_port(url): error for url, error in failed.items()}
+    errors = [error_at[place] for place in map(host_and_port, member.client_urls) if place in error_at]
+    if errors:
+        error = errors[0]
+    elif member.name:
+        error = NodeError("unreachable", "another member answers at its URL")
+    else:
+        error = NodeError("not_started", "was added, but has never started", for_unstarted(node, member))
+    return view.row(member, view.membership.nodes[node].management, error=error)
 
 
 def _foreign(reply: Reply, meant: str, hint: Hint) -> NodeReport:
@@ -314,11 +387,11 @@ def _unlisted(reply: Reply) -> NodeReport:
     return NodeReport(node_id=None, management=reply.url, error=NodeError("not_an_endpoint", f"{reply.url} {message}", hint))
 
 
-def _listed(replies: Sequence[Reply], cluster_id: str) -> tuple[Member, ...]:
-    """Return the newest member list of a cluster. Learners report no list.
+def _newest_members(replies: Sequence[Reply]) -> tuple[Member, ...]:
+    """Return the newest member list in the replies of one cluster. Learners report no list.
 
     Lists are compared by revision first, because a member that started empty counts its own terms.
     """
-    telling = [reply for reply in replies if reply.cluster_id == cluster_id and reply.members]
-    latest = max(telling, key=lambda one: (one.status.header.revision, one.status.term, one.status.applied), default=None)
+    with_list = [reply for reply in replies if reply.members]
+    latest = max(with_list, key=lambda one: (one.status.header.revision, one.status.term, one.status.applied), default=None)
     return latest.members if latest is not None else ()

@@ -74,14 +74,17 @@ def decode(data: bytes) -> Fields:
 
 
 def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    value = shift = 0
+    """Return the number that begins at `at`, and the position after it."""
+    value = 0
+    shift = 0
     while True:
         if at >= len(data) or shift >= _VARINT_BITS_MAX:
             raise ValueError("a protobuf message is cut short")
-        value |= (data[at] & 0x7F) << shift
+        byte = data[at]
         at += 1
-        if not data[at - 1] & 0x80:
-            return value & (1 << _VARINT_BITS_MAX) - 1, at
+        value |= (byte & 0x7F) << shift
+        if not byte & 0x80:
+            return value % (1 << _VARINT_BITS_MAX), at
         shift += 7
 
 
@@ -107,6 +110,12 @@ def blobs(fields: Fields, field: int) -> list[bytes]:
     if len(values) != len(fields.get(field, [])):
         raise ValueError(f"field {field} of a protobuf message is a number")
     return values
+
+
+def text(fields: Fields, field: int) -> str:
+    """Return the text in a field, or an empty string if the field was not sent."""
+    values = texts(fields, field)
+    return values[-1] if values else ""
 
 
 def texts(fields: Fields, field: int) -> tuple[str, ...]:

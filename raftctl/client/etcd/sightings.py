@@ -18,13 +18,19 @@ from raftctl.errors import CtlError, os_errors_as
 
 def note(cluster_id: str, urls: Sequence[str]) -> None:
     """Record that the member with these client URLs has answered for a cluster."""
+    lines = [f"{cluster_id} {url}" for url in urls]
     with contextlib.suppress(OSError, CtlError):  # without a state directory, no restore is unfinished
         for path in _directory().iterdir():
             with contextlib.suppress(FileNotFoundError):  # that restore has just ended
-                known = path.read_text("utf-8", "replace").splitlines()
-                if new := [line for url in urls if (line := f"{cluster_id} {url}") not in known]:
-                    with path.open("a", encoding="utf-8") as file:
-                        file.write("".join(f"{line}\n" for line in new))
+                _append_new(path, lines)
+
+
+def _append_new(path: Path, lines: Sequence[str]) -> None:
+    known = path.read_text("utf-8", "replace").splitlines()
+    new = [line for line in lines if line not in known]
+    if new:
+        with path.open("a", encoding="utf-8") as file:
+            file.write("".join(f"{line}\n" for line in new))
 
 
 def seen(run_id: str) -> set[tuple[str, str]]:

@@ -74,7 +74,8 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
         if time.monotonic() >= estimates_from + _ESTIMATING_S:
             rest = [PrefixUsage("", count(_EVERY_KEY), None, exact=False)]
             break
-        if time.monotonic() >= estimates_from and (unread := count(end := _after(prefix))):
+        end = _after(prefix)
+        if time.monotonic() >= estimates_from and (unread := count(end)):
             sizes[prefix] += unread * sizes[prefix] // keys[prefix]
             keys[prefix] += unread
             estimated.add(prefix)
