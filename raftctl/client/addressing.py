@@ -51,7 +51,8 @@ def send_to_node(
     for _ in range(TRIES_MAX):
         reply = http.send(method, url, body=body, headers=named, wait_s=wait_s, within_s=within_s)
         answering = reply.headers.get("x-raft-node", str(node))
-        if answering == str(node) and (reply.status != 409 or code_of(reply) != "other_node"):
+        is_refused = reply.status == 409 and code_of(reply) == "other_node"
+        if answering == str(node) and not is_refused:
             return reply
         if method != "GET" and reply.status < 300:
             message = f"{method} {url} was meant for node {node}, but node {answering} has carried it out"

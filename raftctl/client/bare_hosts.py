@@ -6,6 +6,7 @@ is preferred. No token is sent until the port is known.
 
 from __future__ import annotations
 
+import enum
 import ssl
 from collections.abc import Collection
 from http import HTTPStatus
@@ -15,6 +16,11 @@ from raftctl.client.http_types import Reply, Tls
 from raftctl.client.parallel import call_all
 from raftctl.client.tls import context_of
 from raftctl.client.transport import NoReplyError, NotSentError, Transport, load_httpx
+
+
+class _Port(enum.Enum):
+    USUAL = "9101"
+    WEB = "80 or 443"
 
 
 def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dict[str, list[str]]:
@@ -42,16 +48,26 @@ def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dic
             return None
         return reply if reply.status < HTTPStatus.BAD_GATEWAY else None  # 502 and above come from a proxy whose node is down
 
-    web = [url.rpartition(":")[0] for url in urls]
-    replies = call_all(ask, [*(f"{url}/v1/status" for url in web), *(f"{url}/livez" for url in urls)])
+    web_urls = [url.rpartition(":")[0] for url in urls]
+    replies = call_all(ask, [f"{url}/v1/status" for url in web_urls] + [f"{url}/livez" for url in urls])
     transport.close()
-    pairs = list(zip(replies[: len(web)], replies[len(web) :], strict=True))
-    is_usual = [False if _is_of_node(there) else True if there or here else None for there, here in pairs]
-    of_silent = sorted({one for one in is_usual if one is not None}, reverse=True) or [True, False]
-    return {
-        usual: [usual if one else earlier for one in (of_silent if found is None else [found])]
-        for usual, earlier, found in zip(urls, web, is_usual, strict=True)
-    }
+    ports = [_port_of(at_web, at_usual) for at_web, at_usual in zip(replies[: len(urls)], replies[len(urls) :], strict=True)]
+    ports_of_silent = [port for port in _Port if port in ports] or list(_Port)
+
+    found = {}
+    for usual_url, web_url, port in zip(urls, web_urls, ports, strict=True):
+        url_with = {_Port.USUAL: usual_url, _Port.WEB: web_url}
+        found[usual_url] = [url_with[port]] if port is not None else [url_with[one] for one in ports_of_silent]
+    return found
+
+
+def _port_of(at_web: Reply | None, at_usual: Reply | None) -> _Port | None:
+    """Return the port to use for a host with these replies, or None if neither port answers."""
+    if _is_of_node(at_web):
+        return _Port.WEB
+    if at_web is None and at_usual is None:
+        return None
+    return _Port.USUAL
 
 
 def _is_of_node(reply: Reply | None) -> bool:

@@ -326,9 +326,8 @@ class HttpClusterClient:
     # -- data --------------------------------------------------------------------------------------
 
     def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> models.WriteReply:
-        headers = {"content-type": "application/octet-stream", "idempotency-key": request_id} | _condition(
-            revision, create=create
-        )
+        headers = {"content-type": "application/octet-stream", "idempotency-key": request_id}
+        headers |= _condition(revision, create=create)
         return decoded(self._try_nodes("PUT", f"/v1/kv/{_escaped(key)}", value, headers), models.WriteReply, "the leader")
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:
@@ -378,23 +377,32 @@ class HttpClusterClient:
         """
         self._nodes.learn_cluster()
         unanswered = set(self._nodes.known.unanswered)
-        meant = self._nodes.identity.id
+        cluster_id = self._nodes.identity.id
         try:
             reply = self._try_each(method, path, body, headers)
-            if not (reply.status == 421 or cannot_serve(reply)) or not self._nodes.may_hide_nodes():
+            is_refused = reply.status == 421 or cannot_serve(reply)
+            if not is_refused or not self._nodes.may_hide_nodes():
                 return reply
         except CtlError as error:
-            if error.code == "other_cluster" or (error.code == "unreachable" and self._nodes.identity.has_refused):
-                self._nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
-                if self._nodes.identity.id == meant:
-                    raise
-            elif error.code != "unreachable":
+            if not self._is_worth_second_try(error, cluster_id, unanswered):
                 raise
-            else:
-                may_be_slow = self._nodes.may_wait and not self._nodes.known.unanswered <= unanswered
-                if not self._nodes.may_hide_nodes() and not may_be_slow:
-                    raise
         return self._try_each(method, path, body, headers)
+
+    def _is_worth_second_try(self, error: CtlError, cluster_id: str, unanswered: set[str]) -> bool:
+        """Return whether a request that no node has served may succeed now. This may poll the nodes.
+
+        Args:
+            cluster_id: The cluster that the first try was for.
+            unanswered: The endpoints that were known to be silent before the first try.
+        """
+        nodes = self._nodes
+        if error.code not in {"other_cluster", "unreachable"}:
+            return False
+        if error.code == "other_cluster" or nodes.identity.has_refused:
+            nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
+            return nodes.identity.id != cluster_id
+        may_be_slow = nodes.may_wait and bool(nodes.known.unanswered - unanswered)
+        return nodes.may_hide_nodes() or may_be_slow
 
     def _try_each(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
         """Send a request to the first endpoint or member that can serve it, and follow one redirect to the leader.
@@ -406,14 +414,13 @@ class HttpClusterClient:
         A request that needs the leader goes to the last known leader first. If that node no longer leads, it
         refuses like any other node. All other reads stay with the endpoints that the operator chose.
         """
-        known = dict.fromkeys([*self._nodes.known.order, *self._nodes.urls.values()])
-        first = self._nodes.known.leader if _needs_leader(method, path) else None
-        urls = sorted((url for url in known if url not in self._nodes.strangers), key=lambda url: url != first)
+        urls = self._candidates(needs_leader=_needs_leader(method, path))
         selector = EndpointSelector(urls, self._nodes.known, self._probe)
         refused: Reply | None = None
         while (url := selector.next()) is not None:
-            if method != "GET" and len(urls) == 1 and (stranger := self._nodes.stranger(url)) is not None:
-                raise stranger  # a single endpoint is not probed
+            is_unchecked_change = method != "GET" and len(urls) == 1  # a single endpoint is not probed
+            if is_unchecked_change and (stranger := self._nodes.stranger(url)) is not None:
+                raise stranger
             try:
                 reply = self._send_noting(method, url, path, body, headers)
             except CtlError as error:
@@ -437,6 +444,14 @@ class HttpClusterClient:
             return refused
         strangers = [CtlError(why.code, f"{url} {why.message}", hint=why.hint) for url, why in self._nodes.strangers.items()]
         raise _no_answer([*strangers, *selector.silent.values()])
+
+    def _candidates(self, *, needs_leader: bool) -> list[str]:
+        """Return the URLs to try: the endpoints, then the members. With `needs_leader`, the leader comes first."""
+        nodes = self._nodes
+        urls = [url for url in dict.fromkeys([*nodes.known.order, *nodes.urls.values()]) if url not in nodes.strangers]
+        if needs_leader:
+            urls.sort(key=lambda url: url != nodes.known.leader)
+        return urls
 
     def _send_noting(self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
         leader = self._nodes.leader_behind(url)

@@ -57,6 +57,7 @@ class ClusterIdentity:
         self._remembered = self.id
         self._report = report
         self._mixed = ""
+        """Names the clusters of the endpoints, if they are divided and nothing decides between them."""
         self.is_final = self._is_named
         """Whether not even a successor may take the place of the cluster."""
         self.has_refused = False
@@ -84,9 +85,11 @@ class ClusterIdentity:
         if self.id not in ids:
             if self.id and not self._is_recreated(founded):
                 return
-            meant = [status.cluster_id for status in founded.values() if status.cluster == self._confirmed] or ids
-            self.id = max(meant, key=meant.count)
-            self._mixed = "" if 2 * meant.count(self.id) > len(meant) else _shown(founded)
+            confirmed = [status.cluster_id for status in founded.values() if status.cluster == self._confirmed]
+            candidates = confirmed or ids
+            self.id = max(candidates, key=candidates.count)
+            has_majority = 2 * candidates.count(self.id) > len(candidates)
+            self._mixed = "" if has_majority else _shown(founded)
         if not self._mixed:
             self._remember({url: status for url, status in founded.items() if status.cluster_id == self.id}, is_sure=is_sure)
 
@@ -106,9 +109,11 @@ class ClusterIdentity:
             return False
         if all(known.id in status.continues for status in statuses.values()):
             return True
-        ids = {host_and_port(url): node for url, node in known.nodes.items()}
-        pairs = [(ids[place], status.node_id) for url, status in statuses.items() if (place := host_and_port(url)) in ids]
-        return bool(pairs) and all(before == now for before, now in pairs)
+        before = {host_and_port(url): node for url, node in known.nodes.items()}
+        at_known_places = {url: status for url, status in statuses.items() if host_and_port(url) in before}
+        if not at_known_places:
+            return False
+        return all(status.node_id == before[host_and_port(url)] for url, status in at_known_places.items())
 
     def _remember(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool) -> None:
         """Remember the cluster with all its members, because any member may be the only one to survive."""
@@ -120,7 +125,7 @@ class ClusterIdentity:
             self._known = msgspec.structs.replace(known, name=newest.cluster, nodes=known.nodes | members | answered)
         else:
             lost = known.id if known is not None and not has_predecessor(newest.term) else ""
-            self._known = KnownCluster(self.id, newest.cluster, members | answered, lost)
+            self._known = KnownCluster(id=self.id, name=newest.cluster, nodes=members | answered, lost=lost)
         if self._context is None or not is_sure:
             return
         if remember(self._context, self._known) and self._remembered != self.id:

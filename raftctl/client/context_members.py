@@ -35,13 +35,14 @@ def follow_members(context: str, before: Mapping[str, str], after: Mapping[str, 
 def context_with(settings: Settings) -> str | None:
     """Return a context that has credentials and one of the `--endpoint` URLs, if the command was given no credentials."""
     flags = settings.flags
-    if flags.endpoint and not (flags.context or flags.cert or flags.token_file):
-        with suppress(CtlError):
-            typed = set(map(host_and_port, settings.endpoints))
-            for name, entry in read_config().contexts.items():
-                has_credentials = entry.cert or entry.token_file
-                if has_credentials and not typed.isdisjoint(map(host_and_port, urls_in(" ".join(entry.endpoints)))):
-                    return name
+    if not flags.endpoint or flags.context or flags.cert or flags.token_file:
+        return None
+    with suppress(CtlError):
+        typed = set(map(host_and_port, settings.endpoints))
+        for name, entry in read_config().contexts.items():
+            has_credentials = entry.cert or entry.token_file
+            if has_credentials and not typed.isdisjoint(map(host_and_port, urls_in(" ".join(entry.endpoints)))):
+                return name
     return None
 
 
@@ -51,13 +52,14 @@ def _following(entry: ContextEntry, old: Mapping[str, str], new: Mapping[str, st
     Other endpoints stay, such as a balancer. A context that names no member directly gets no member
     addresses.
     """
-    changed = [node for node in old if old[node] != new.get(node)]
-    gone = {host_and_port(old[node]) for node in changed} - set(map(host_and_port, new.values()))
-    places = {text: {host_and_port(url) for url in urls_in(text)} for text in entry.endpoints}
-    named = {place for some in places.values() for place in some}
-    if named.isdisjoint(map(host_and_port, (*old.values(), *new.values()))):
+    old_places = set(map(host_and_port, old.values()))
+    new_places = set(map(host_and_port, new.values()))
+    places_of = {endpoint: set(map(host_and_port, urls_in(endpoint))) for endpoint in entry.endpoints}
+    named = {place for places in places_of.values() for place in places}
+    if named.isdisjoint(old_places | new_places):
         return entry
-    arrived = [url for node, url in new.items() if node not in old or node in changed]
-    endpoints = [text for text, some in places.items() if not some <= gone]
+    gone = old_places - new_places
+    arrived = [url for node, url in new.items() if url != old.get(node)]
+    endpoints = [endpoint for endpoint, places in places_of.items() if places - gone]
     endpoints += [url for url in arrived if url and host_and_port(url) not in named]
     return msgspec.structs.replace(entry, endpoints=tuple(endpoints or new.values()))

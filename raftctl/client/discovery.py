@@ -62,10 +62,12 @@ class Discovery:
         """The URLs whose nodes belong to another cluster according to the last polls, each with the error that says so."""
         self.endpoints = [http.as_asked(endpoint.rstrip("/")) for endpoint in endpoints]
         self._inventory = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
+        """The hosts and ports of the endpoints and the members. A redirect is followed only to these."""
         self.urls: dict[int, str] = {}
         self._homes: dict[int, str] = {}
         """The members' own URLs. `urls` may instead list a node under an endpoint that led to the node."""
         self._is_at: dict[tuple[int, str], bool] = {}
+        """Whether a node has answered at a URL, for each pair that was tried."""
         self.balancers: set[str] = set()
         """Endpoints at which several nodes have answered."""
         self._closed: dict[str, CtlError] = {}
@@ -74,7 +76,8 @@ class Discovery:
         These URLs are not polled again.
         """
         self._leader: int | None = None
-        self._surveyed = self._has_old_nodes = False
+        self._surveyed = False
+        self._has_old_nodes = False
         self.known = EndpointHistory(self.endpoints)
         """Which endpoints answer, for requests that any node can serve."""
 
@@ -86,43 +89,74 @@ class Discovery:
         no node answers (this machine may be busy), for the leader that the other nodes name, and for the
         nodes in `full_timeout_for`.
         """
-        fully_for_all = full_timeout_for is ALL_NODES
-        answers = self._ask_each(self._http.full_timeout_s if fully_for_all else self._http.poll_timeout_s)
-        if self.may_wait and not fully_for_all and all(_is_silent(answer) for answer in answers.values()):
-            answers = self._ask_each(self._http.full_timeout_s)
-        meant = self.identity.id
+        answers = self._ask_until_any_answers(is_thorough=full_timeout_for is ALL_NODES)
+
+        earlier_id = self.identity.id
         answers = self._of_one_cluster(answers)
-        if self.identity.id != meant and (meant or self.strangers):  # the members of another cluster were polled
+        if self.identity.id != earlier_id and (earlier_id or self.strangers):  # the members of another cluster were polled
             return self.observe(full_timeout_for=full_timeout_for)
+
         via = self._through_balancers(answers)
         members = _members(answers.values())
+        self._add_to_inventory(members)
         homes = _ids_by_url(members)
         found = _found(answers.values())
-        needless = [url for url, node_id in homes.items() if node_id in found and url not in self.endpoints]
-        answers = {url: answer for url, answer in answers.items() if url not in needless or not _is_silent(answer)}
-        self._add_to_inventory(members)
+        missing = {url: node for url, node in homes.items() if node not in found}
+        # A member that has answered at another URL need not answer at its own.
+        needless = [url for url in homes if url not in missing and url not in self.endpoints]
+        answers = {url: answer for url, answer in answers.items() if not (url in needless and _is_silent(answer))}
+
         if self._http.has_time and _silent_leader(answers, members) is not None:
-            direct = [url for url, answer in answers.items() if not _is_silent(answer) and url not in via]
-            again = self._ask_all(direct, self._http.poll_timeout_s)  # by now another node may lead
-            same = {url: answer for url, answer in again.items() if len(_found([answers[url], answer])) < 2}
-            # `same` omits replies from a different node behind a balancer, which would replace the first node's
-            # reply.
-            answers = self._of_one_cluster(answers | same)
-        names = {url: node_id for url, node_id in homes.items() if node_id not in found}
+            answers = self._of_one_cluster(answers | self._ask_again(answers, via))  # by now another node may lead
+
         if self.may_wait:
-            leader = _silent_leader(answers, members)
-            had_it = self.endpoints if fully_for_all else ()
-            awaited = [
-                url for url in answers if (url == leader or names.get(url, 0) in full_timeout_for) and url not in had_it
-            ]
-            answers |= self._ask_all([url for url in awaited if _is_silent(answers[url])], self._http.full_timeout_s)
+            slow = self._worth_waiting_for(answers, members, missing, full_timeout_for)
+            answers |= self._ask_all(slow, self._http.full_timeout_s)
+
         answers = self._of_one_cluster(answers)
-        observed = Observation(nodes=tuple(_reports(answers, names, members, via)), balancers=tuple(sorted(self.balancers)))
+        reports = _reports(answers, missing, members, via)
+        observed = Observation(nodes=tuple(reports), balancers=tuple(sorted(self.balancers)))
         self._remember(observed)
-        for url, answer in answers.items():
-            if not isinstance(answer[0], NoTimeLeftError) and url not in via:
-                self.known.note(url, is_silent=_is_silent(answer))
+        self._note_who_answers(answers, via)
         return observed
+
+    def _ask_until_any_answers(self, *, is_thorough: bool) -> dict[str, Answer]:
+        """Poll with the short timeout, and then with the full one if no node answers. A thorough poll skips the first."""
+        if is_thorough:
+            return self._ask_each(self._http.full_timeout_s)
+        answers = self._ask_each(self._http.poll_timeout_s)
+        if self.may_wait and all(map(_is_silent, answers.values())):
+            return self._ask_each(self._http.full_timeout_s)
+        return answers
+
+    def _ask_again(self, answers: Mapping[str, Answer], via: Container[str]) -> dict[str, Answer]:
+        """Return new answers of the nodes that have answered directly.
+
+        The reply of a different node behind a balancer is left out, because it would replace the first node's reply.
+        """
+        direct = [url for url, answer in answers.items() if not _is_silent(answer) and url not in via]
+        again = self._ask_all(direct, self._http.poll_timeout_s)
+        return {url: answer for url, answer in again.items() if len(_found([answers[url], answer])) < 2}
+
+    def _worth_waiting_for(
+        self,
+        answers: Mapping[str, Answer],
+        members: Mapping[int, Address],
+        missing: Mapping[str, int],
+        full_timeout_for: Container[int],
+    ) -> list[str]:
+        """Return the silent URLs that still get the full timeout. `missing` has the id of each silent member by URL."""
+        leader = _silent_leader(answers, members)
+        silent = [url for url, answer in answers.items() if _is_silent(answer)]
+        if full_timeout_for is ALL_NODES:  # the endpoints have had the full timeout already
+            silent = [url for url in silent if url not in self.endpoints]
+        return [url for url in silent if url == leader or missing.get(url, 0) in full_timeout_for]
+
+    def _note_who_answers(self, answers: Mapping[str, Answer], via: Container[str]) -> None:
+        for url, answer in answers.items():
+            status, _raw = answer
+            if not isinstance(status, NoTimeLeftError) and url not in via:
+                self.known.note(url, is_silent=_is_silent(answer))
 
     def _through_balancers(self, answers: dict[str, Answer]) -> dict[str, str]:
         """Search behind the endpoints for members, if no member answers at its own URL.
@@ -131,28 +165,32 @@ class Discovery:
         to the endpoint that led to the member.
         """
         self._ask_for_informed_node(answers)
-        homes = _ids_by_url(_members(answers.values()))
         statuses = _statuses(answers)
-        found = _found(answers.values())
-        missing = {
-            node: url for url, node in homes.items() if node not in found and url in answers and _is_silent(answers[url])
-        }
-        via: dict[str, str] = {}
         if not statuses:
             self._closed.clear()
-        for endpoint in statuses if statuses.keys().isdisjoint(homes) else ():
-            first = statuses[endpoint]
+            return {}
+        homes = _ids_by_url(_members(answers.values()))
+        if any(url in homes for url in statuses):
+            return {}
+
+        found = _found(answers.values())
+        silent = {url for url, answer in answers.items() if _is_silent(answer)}
+        missing = {node: url for url, node in homes.items() if node not in found and url in silent}
+        via: dict[str, str] = {}
+        for endpoint, first in statuses.items():
             search = Search(self._http, endpoint + _STATUS, len(homes), is_balancer=endpoint in self.balancers)
             while missing and (reply := search.next(str(first.node_id))) is not None:
-                status, _raw = answer = self._answer(reply, endpoint)
+                answer = self._answer(reply, endpoint)
+                status, _raw = answer
                 if not isinstance(status, CtlError) and status.cluster == first.cluster and status.node_id in missing:
                     home = missing.pop(status.node_id)
-                    self._closed[home + _STATUS] = cast("CtlError", answers[home][0])
-                    answers[home], via[home] = answer, endpoint
+                    self._closed[home + _STATUS] = _error_of(answers[home])
+                    answers[home] = answer
+                    via[home] = endpoint
             if search.is_balancer:
                 self.balancers.add(endpoint)
                 for home in missing.values():
-                    why = f"{cast('CtlError', answers[home][0]).message}; {endpoint} led to other nodes {search.tries} times"
+                    why = f"{_error_of(answers[home]).message}; {endpoint} led to other nodes {search.tries} times"
                     answers[home] = CtlError("unreachable", why, hint=IS_IT_THERE), None
         return via
 
@@ -162,32 +200,32 @@ class Discovery:
         A balancer may also lead to blank and removed nodes, which do not know the members.
         """
         statuses = _statuses(answers)
-        if any(one.leader is not None and not one.stopped for one in statuses.values()):
+        if any(map(_knows_leader, statuses.values())):
             return
-        for endpoint, best in statuses.items():
-            own = {host_and_port(address.management) for address in (best.advertised, *best.membership.nodes.values())}
-            if host_and_port(endpoint) in own or endpoint not in self.endpoints:
+        for endpoint, first in statuses.items():
+            if endpoint not in self.endpoints or _names_address(first, endpoint):
                 continue
             search = Search(self._http, endpoint + _STATUS, 1, is_balancer=endpoint in self.balancers)
-            first = str(best.node_id)
-            while (best.leader is None or best.stopped) and (reply := search.next(first)) is not None:
-                status, _raw = answer = self._answer(reply, endpoint)
+            best = first
+            while not _knows_leader(best) and (reply := search.next(str(first.node_id))) is not None:
+                answer = self._answer(reply, endpoint)
+                status, _raw = answer
                 if isinstance(status, CtlError) or status.cluster != best.cluster:
                     continue
                 if status.membership.order >= best.membership.order:
-                    best, answers[endpoint] = status, answer  # noqa: PLW2901 (the best so far)
+                    best = status
+                    answers[endpoint] = answer
             if search.is_balancer:
                 self.balancers.add(endpoint)
-            unasked = [
-                url
-                for url, node in _ids_by_url(best.membership.nodes).items()
-                if url not in answers and node != best.node_id
-            ]
-            answers |= self._ask_all(unasked if search.tries else [], self._http.poll_timeout_s)
+            if search.tries:
+                homes = _ids_by_url(best.membership.nodes)
+                unasked = [url for url, node in homes.items() if url not in answers and node != best.node_id]
+                answers |= self._ask_all(unasked, self._http.poll_timeout_s)
 
     def may_hide_nodes(self) -> bool:
         """Poll again if an endpoint may be a balancer. Return whether an endpoint that answers is not a member's own URL."""
-        if (self._surveyed and not self.balancers) or not self.known.answered or not self._http.has_time:
+        has_no_balancer = self._surveyed and not self.balancers
+        if has_no_balancer or not self.known.answered or not self._http.has_time:
             return False
         self.observe()
         return bool(self._homes) and any(url not in self._homes.values() for url in self.known.answered)
@@ -201,13 +239,13 @@ class Discovery:
         names are left out.
         """
         self._learn(_statuses(answers))
-        whole = _reject_foreign(answers, self.identity.meant)
+        judged = _reject_foreign(answers, self.identity.meant)
         self.strangers = {
-            url: why for url, (why, _raw) in whole.items() if isinstance(why, CtlError) and why.code == "other_cluster"
+            url: why for url, (why, _raw) in judged.items() if isinstance(why, CtlError) and why.code == "other_cluster"
         }
         own = [answer for url, answer in answers.items() if url not in self.strangers]
         named = {*self.endpoints, *_ids_by_url(_members(own))}
-        return {url: answer for url, answer in whole.items() if url not in self.strangers or url in named}
+        return {url: answer for url, answer in judged.items() if url not in self.strangers or url in named}
 
     def _learn(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
         """Record the cluster that the endpoints belong to."""
@@ -224,28 +262,35 @@ class Discovery:
             CtlError: The endpoints belong to different clusters.
         """
         if self.identity.must_be_learned(len(self.endpoints)):
-
-            def ask(url: str) -> Reply | CtlError:
-                return self.get(url + _STATUS, within_s=self._http.poll_timeout_s)
-
-            asking = ParallelCalls(ask)
-            asking.add(self.endpoints)
-            seen: dict[str, NodeStatus] = {}
-            is_sure = False
-            while not is_sure and (came := asking.next(ALONE_S if seen else None)) is not None:
-                status, _raw = self._answer(came[1], came[0])
-                if not isinstance(status, CtlError):
-                    seen[came[0]] = status
-                    ids = [one.cluster_id for one in seen.values()]
-                    is_sure = 2 * ids.count(status.cluster_id) > len(self.endpoints)
+            statuses, has_majority = self._ask_until_majority()
             for url in self.endpoints:
-                if url in seen or not seen:
-                    self.known.note(url, is_silent=not seen)
+                if url in statuses:
+                    self.known.note(url, is_silent=False)
+                elif statuses:
+                    self.known.move_to_end(url)  # it was not awaited, so it may only be slower
                 else:
-                    self.known.move_to_end(url)
-            self._learn(seen, is_sure=is_sure)
-            self.strangers = misplaced(seen, self.identity.meant)
+                    self.known.note(url, is_silent=True)
+            self._learn(statuses, is_sure=has_majority)
+            self.strangers = misplaced(statuses, self.identity.meant)
         self.identity.check_is_one()
+
+    def _ask_until_majority(self) -> tuple[dict[str, NodeStatus], bool]:
+        """Return the statuses of the quickest endpoints, and whether most endpoints have reported the same cluster."""
+        asking: ParallelCalls[str, Reply | CtlError] = ParallelCalls(
+            lambda url: self.get(url + _STATUS, within_s=self._http.poll_timeout_s)
+        )
+        asking.add(self.endpoints)
+        statuses: dict[str, NodeStatus] = {}
+        while (came := asking.next(ALONE_S if statuses else None)) is not None:
+            url, reply = came
+            status, _raw = self._answer(reply, url)
+            if isinstance(status, CtlError):
+                continue
+            statuses[url] = status
+            ids = [one.cluster_id for one in statuses.values()]
+            if 2 * ids.count(status.cluster_id) > len(self.endpoints):
+                return statuses, True
+        return statuses, False
 
     def stranger(self, url: str, livez: Reply | None = None) -> CtlError | None:
         """Return an error if the node belongs to another cluster, so that nothing is sent to the node. Thread-safe.
@@ -289,20 +334,26 @@ class Discovery:
         found: set[int] = set()
 
         def matters(url: str) -> bool:
+            """Return whether a URL is an endpoint, or belongs to a member that has not answered anywhere."""
             return url in self.endpoints or homes.get(url, 0) not in {0, *found}
 
-        while any(matters(url) for url in asked if url not in answers) and (came := asking.next()) is not None:
-            answers[came[0]] = self._answer(came[1], came[0])
+        while any(matters(url) for url in asked if url not in answers):
+            if (came := asking.next()) is None:
+                break
+            replying_url, reply = came
+            answers[replying_url] = self._answer(reply, replying_url)
             own = _reject_foreign(answers, self.identity.meant).values()
             members = _ids_by_url(_members(own))
             found = _found(own)
-            homes = members or (self.identity.former_members if found else {})  # an empty node may have lost its disk
+            homes = members
+            if found and not members:  # an empty node may have lost its disk
+                homes = self.identity.former_members
             more = [url for url in homes if url not in asked and matters(url)]
             asking.add(more)
             asked += more
-        homes = members
-        of_members = [url for url in homes if url in answers and not isinstance(answers[url][0], CtlError)]
-        return {url: answers[url] for url in asked if url in answers and (matters(url) or url in of_members)}
+        homes = members  # from here on, a former member no longer matters
+        answering_members = members.keys() & _statuses(answers).keys()
+        return {url: answers[url] for url in asked if url in answers and (matters(url) or url in answering_members)}
 
     @property
     def may_wait(self) -> bool:
@@ -354,8 +405,10 @@ class Discovery:
         }
         self._homes = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
         # If only balancers lead to the members, a silent member will return behind them too.
-        if (answering := {node.management for node in observed.nodes if node.status}) and answering <= self.balancers:
-            self.urls |= {node: min(answering) for node in self._homes if observed.status(node) is None}
+        answering = {node.management for node in observed.nodes if node.status}
+        if answering and answering <= self.balancers:
+            silent = [node for node in self._homes if observed.status(node) is None]
+            self.urls |= dict.fromkeys(silent, min(answering))
         self._leader = observed.leader_id
         self.known.leader = self.urls.get(self._leader or 0)
         self._surveyed = True
@@ -423,8 +476,9 @@ class Discovery:
             return url
         if (node, home) not in self._is_at:
             status, _raw = self._ask_all([home], self._http.poll_timeout_s)[home]
-            is_ours = not isinstance(status, CtlError) and self.identity.id in {"", status.cluster_id}
-            self._is_at[node, home] = is_ours and not isinstance(status, CtlError) and status.node_id == node
+            self._is_at[node, home] = (
+                not isinstance(status, CtlError) and self.identity.id in {"", status.cluster_id} and status.node_id == node
+            )
         return home if self._is_at[node, home] else url
 
 
@@ -443,13 +497,29 @@ def _is_silent(answer: Answer) -> bool:
     return isinstance(status, CtlError) and status.code == "unreachable"
 
 
+def _error_of(silent: Answer) -> CtlError:
+    return cast("CtlError", silent[0])
+
+
+def _knows_leader(status: NodeStatus) -> bool:
+    return status.leader is not None and not status.stopped
+
+
+def _names_address(status: NodeStatus, url: str) -> bool:
+    """Return whether a status has this URL as the address of the node itself or of a member."""
+    addresses = (status.advertised, *status.membership.nodes.values())
+    return host_and_port(url) in {host_and_port(address.management) for address in addresses}
+
+
 def _silent_leader(answers: Mapping[str, Answer], members: Mapping[int, Address]) -> str | None:
     """Return the URL of the leader of the latest term, if it was polled and did not answer."""
     answered = _statuses(answers).values()
     term = max((status.term for status in answered), default=0)
     for status in answered:
-        address = members.get(status.leader or 0) if status.term == term else None
-        url = address.management.rstrip("/") if address is not None else ""
+        address = members.get(status.leader or 0)
+        if status.term != term or address is None:
+            continue
+        url = address.management.rstrip("/")
         if url in answers and _is_silent(answers[url]):
             return url
     return None

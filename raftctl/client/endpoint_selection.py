@@ -36,10 +36,13 @@ class EndpointHistory:
 
     def note(self, url: str, *, is_silent: bool) -> None:
         """Remember whether this endpoint answers."""
-        (self.unanswered if is_silent else self.answered).add(url)
-        (self.answered if is_silent else self.unanswered).discard(url)
         if is_silent:
+            self.unanswered.add(url)
+            self.answered.discard(url)
             self.move_to_end(url)
+        else:
+            self.answered.add(url)
+            self.unanswered.discard(url)
 
     def move_to_end(self, url: str) -> None:
         if url == self.leader:
@@ -67,26 +70,38 @@ class EndpointSelector:
         self._known = known
         self._asking = ParallelCalls(probe)
         self._probed: set[str] = set()
-        self._at_all = False
-        self._is_needed = len(known.order) > 1
+        self._probes_all = False
+        """Whether the first endpoint has had its time alone, so that any other may be chosen."""
+        self._has_choice = len(known.order) > 1
 
     def next(self) -> str | None:
         """Return the next endpoint, or None if every endpoint was tried or does not answer."""
         while self._left:
-            ready = [url for url in self._left if not self._is_needed or url in self._known.answered]
-            if ready and (self._at_all or ready[0] == self._left[0]):
-                if ready[0] != self._left[0]:
-                    self._known.move_to_end(self._left[0])
-                self._left.remove(ready[0])
-                return ready[0]
-            self._at_all = self._at_all or bool(self.silent) or self._left[0] in self._known.unanswered
-            self._probe(self._left if self._at_all else self._left[:1])
-            if self._await_probe(None if self._at_all else ALONE_S):
-                continue
-            if self._at_all:
-                return None
-            self._at_all = True
+            if (chosen := self._take_ready()) is not None:
+                return chosen
+            first = self._left[0]
+            if self.silent or first in self._known.unanswered:
+                self._probes_all = True
+            if self._probes_all:
+                self._probe(self._left)
+                if not self._await_probe(None):
+                    return None
+            else:
+                self._probe([first])
+                self._probes_all = not self._await_probe(ALONE_S)
         return None
+
+    def _take_ready(self) -> str | None:
+        """Remove and return an endpoint that can be used without waiting for a probe, if there is one."""
+        first = self._left[0]
+        if not self._has_choice or first in self._known.answered:
+            return self._left.pop(0)
+        ready = [url for url in self._left if url in self._known.answered]
+        if not ready or not self._probes_all:
+            return None
+        self._known.move_to_end(first)
+        self._left.remove(ready[0])
+        return ready[0]
 
     def reach(self, url: str) -> None:
         """Make sure that this endpoint answers.
@@ -94,9 +109,13 @@ class EndpointSelector:
         Raises:
             CtlError: `unreachable` if the endpoint does not answer. The caller may then try another endpoint.
         """
-        if self._is_needed and url not in self._known.answered and url not in self.silent:
+
+        def is_undecided() -> bool:
+            return url not in self._known.answered and url not in self.silent
+
+        if self._has_choice and is_undecided():
             self._probe([url])
-        while url in self._probed and url not in self._known.answered and url not in self.silent and self._await_probe(None):
+        while url in self._probed and is_undecided() and self._await_probe(None):
             pass
         if url in self.silent:
             raise self.silent[url]

@@ -155,13 +155,22 @@ def _leader(data: Mapping[str, Any]) -> str:
 
 def _membership(data: Mapping[str, Any]) -> str:
     learners = data.get("learners") or []
-    with_learners = f", learners {listed(learners)}" if learners else ""
-    return f"{voter_sets(data.get('configs') or [])}{with_learners}{'' if data.get('committed', True) else ', not committed yet'}"
+    text = voter_sets(data.get("configs") or [])
+    if learners:
+        text += f", learners {listed(learners)}"
+    if not data.get("committed", True):
+        text += ", not committed yet"
+    return text
 
 
 def _upto(data: Mapping[str, Any]) -> str:
     log_id = data.get("upto")
     return f"up to {log_id.get('index')}" if isinstance(log_id, dict) else "none"
+
+
+def _revert(data: Mapping[str, Any]) -> str:
+    may = "may rejoin with less data, once" if data.get("armed") else "may not rejoin with less data"
+    return f"node {data.get('node')} {may}"
 
 
 def _alarm(data: Mapping[str, Any]) -> str:
@@ -183,9 +192,7 @@ _SENTENCES: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
     "replication": lambda data: f"node {data.get('node')} is {replication_state(str(data.get('state')))}",
     "snapshot": _upto,
     "purge": _upto,
-    "revert": lambda data: (
-        f"node {data.get('node')} {'may rejoin with less data, once' if data.get('armed') else 'may not rejoin with less data'}"
-    ),
+    "revert": _revert,
     "alarm": _alarm,
     "status": _status,
     "connection": lambda data: str(data.get("detail")),

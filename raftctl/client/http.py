@@ -124,10 +124,12 @@ class Http:
         left_s = self.deadline.left_s
         if left_s <= 0.0:
             raise self._out_of_time(method, url)
-        all_headers = self._headers(url, headers) | ({} if method == "GET" else self._audit_headers(url))
-        timeout_s = self.request_timeout_s if within_s is None else within_s
-        connect_timeout_s = min(timeout_s, left_s)
-        timeout_s = min(timeout_s + wait_s, left_s)
+        all_headers = self._headers(url, headers)
+        if method != "GET":
+            all_headers |= self._audit_headers(url)
+        limit_s = self.request_timeout_s if within_s is None else within_s
+        connect_timeout_s = min(limit_s, left_s)
+        timeout_s = min(limit_s + wait_s, left_s)
         cut_by = self.deadline.option if self._is_cut_short(url, timeout_s, left_s) else None
         tls = None if is_plain(url) else self._context
         begun = time.monotonic()
@@ -145,7 +147,8 @@ class Http:
             )
             seen.append(f"{reply.status} in")
             answered(reply.status)
-        self.deadline.excuse(min(time.monotonic() - begun, transfer_s(len(body or b"") + len(reply.body))))
+        size_bytes = len(body or b"") + len(reply.body)
+        self.deadline.excuse(min(time.monotonic() - begun, transfer_s(size_bytes)))
         if url.endswith(_POLLS):
             self._has_answered.add(url)
         return reply

@@ -30,9 +30,13 @@ def await_last_entry(observed: Observation, observe: Callable[[], Observation], 
         if (leader := observed.leader) is not None:  # during an election, the same members are awaited
             last = last_by_term.setdefault(leader.term, index_of(leader.last_log))
             lacking = [node for node, index in leader.positions.items() if index < last and observed.is_up(node)]
-        if not (lacking and (leader or observed.quorum.reached) and limit.again(_POLL_EVERY_S)):
-            return observed.with_leader(stalled_members=(*leader.stalled_members, *lacking)) if leader else observed
+        may_progress = leader is not None or observed.quorum.reached
+        if not lacking or not may_progress or not limit.again(_POLL_EVERY_S):
+            break
         observed = observe()
+    if leader is None:
+        return observed
+    return observed.with_leader(stalled_members=(*leader.stalled_members, *lacking))
 
 
 class ProgressSampler:
@@ -57,6 +61,7 @@ class ProgressSampler:
         waits.sample(leader.positions, index_of(leader.last_log), time.monotonic() * 1000)
         stalled = stalled_members(waiting_ms, STALL_TIMEOUT_MS, leader.node_id, serves=not leader.out_of_service)
         observed = observed.with_leader(waiting_ms=waiting_ms, stalled_members=stalled)
-        if is_first and (limit_s := self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)) >= _LEAST_WAIT_S:
+        limit_s = self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)
+        if is_first and limit_s >= _LEAST_WAIT_S:
             return await_last_entry(observed, lambda: self.observe(poll), limit_s)
         return observed

@@ -20,17 +20,21 @@ def proxy_for(host: str, port: int) -> str | None:
         CtlError: `config` if the variable does not hold the URL of an HTTP proxy.
     """
     proxy = _variable("https_proxy")
-    if not proxy or any(_matches(entry, host, port) for entry in _variable("no_proxy").lower().replace(",", " ").split()):
+    exempt = _variable("no_proxy").lower().replace(",", " ").split()
+    if not proxy or any(_matches(entry, host, port) for entry in exempt):
         return None
-    scheme, _, rest = proxy.partition("://") if "://" in proxy else ("http", "", proxy)
+    if "://" not in proxy:
+        proxy = f"http://{proxy}"
+    scheme, _, rest = proxy.partition("://")
     login, _, address = rest.rpartition("@")
-    if host_and_port(f"{scheme}://{address}") is None or not login.isprintable() or {*login} & {*"/?#"}:
+    needs_escapes = any(character in login for character in "/?#")
+    if host_and_port(f"{scheme}://{address}") is None or not login.isprintable() or needs_escapes:
         hint = f"write http://HOST:PORT, or add {host} to NO_PROXY"
-        if {*login} & {*"/?#"}:
+        if needs_escapes:
             hint = "in the proxy's user name and password, write # as %23, / as %2F and ? as %3F"
         # The message omits the value, which may hold a password.
         raise CtlError("config", "HTTPS_PROXY is not the URL of an HTTP proxy", hint=hint)
-    return f"{scheme}://{rest}"
+    return proxy
 
 
 def _variable(name: str) -> str:

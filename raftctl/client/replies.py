@@ -154,10 +154,12 @@ def code_of(reply: Reply) -> str:
 
 def failure(reply: Reply, where: str) -> CtlError:
     problem = problem_of(reply)
-    if (problem is None or not problem.code) and reply.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-        hint = "raise the proxy's limit for request bodies; in nginx that is client_max_body_size"
-        return CtlError("too_large", f"a proxy in front of {where} refuses a request of this size", hint=hint, status=413)
     if problem is None or not problem.code:
+        if reply.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            hint = "raise the proxy's limit for request bodies; in nginx that is client_max_body_size"
+            return CtlError(
+                "too_large", f"a proxy in front of {where} refuses a request of this size", hint=hint, status=413
+            )
         message = f"{where} answered with status {reply.status} and no explanation"
         check = Advice(_CHECK_ENDPOINTS, "for an etcd cluster: --engine etcd")
         return CtlError("not_an_endpoint", message, hint=check, status=reply.status)

@@ -70,8 +70,9 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
         found += [(f"{path.name_of(one)} in {files.cert}", files.cert, one) for one in path.intermediates]
     if files.cacert is not None:
         by_end = sorted(own.authorities, key=lambda one: one.not_after)
-        used = {one.subject: one for one in by_end if one.subject in in_use}
-        for one in used.values() or by_end[-1:]:
+        latest_in_use = {one.subject: one for one in by_end if one.subject in in_use}
+        checked = list(latest_in_use.values()) if latest_in_use else by_end[-1:]
+        for one in checked:
             what = f"the CA {one.subject} in {files.cacert}" if len(by_end) > 1 else f"{files.cacert}"
             found.append((what, files.cacert, one))
     return [(what, file, one.not_after) for what, file, one in found if one.renewal_due < now]
@@ -95,7 +96,7 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
     own = None
     with contextlib.suppress(TlsFileError):  # the files were readable before, so they are being replaced
         own = read_credentials(files.cert, files.key, files.cacert)
-    origin = f"https://{f'[{host}]' if ':' in host else host}:{port}"
+    origin = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
     why = explain(cause, origin, own=own, host=host, theirs=theirs)
     if why.is_refusal:
         return CtlError("certificate_refused", why.detail, hint=why.hint)
@@ -109,17 +110,21 @@ def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls
     advice is empty.
     """
     found = re.match(r"node-(\d+)\.", theirs.hosts[0]) if theirs is not None and theirs.hosts else None
+    if theirs is None or found is None:
+        return NO_ADVICE
+    node = found[1]
     folder = folder_of(files.cacert)
-    if theirs is not None and found is not None and theirs.not_after < time.time():
+    if theirs.not_after < time.time():
         if pod_at(f"https://{host}"):
-            renew = Advice("renew it on your computer", renewing(f"node-{found[1]}", folder))
+            renew = Advice("renew it on your computer", renewing(f"node-{node}", folder))
             return Advice(renew, f"then write it to the Kubernetes secret ({CREDENTIALS})", "or correct the clock")
-        return Advice("renew it", renewing(f"node-{found[1]}", folder), "or correct the clock")
-    if found is not None and why.reason == "wrong_name":
-        move = in_folder(Command("cert node", f"{found[1]}={host}", renew=True), folder)
-        copy = Advice(f"if you have done that, copy node-{found[1]}.crt and node-{found[1]}.key to the node")
+        return Advice("renew it", renewing(f"node-{node}", folder), "or correct the clock")
+    if why.reason == "wrong_name":
         return Advice(
-            Advice("use a host name that the certificate lists"), f"if node {found[1]} has moved to {host}", move, copy
+            Advice("use a host name that the certificate lists"),
+            f"if node {node} has moved to {host}",
+            in_folder(Command("cert node", f"{node}={host}", renew=True), folder),
+            Advice(f"if you have done that, copy node-{node}.crt and node-{node}.key to the node"),
         )
     return NO_ADVICE
 

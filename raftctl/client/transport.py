@@ -195,7 +195,9 @@ class _Exchange(Generic[T]):
         self._pool = self.transport.pool(self.tls, self._proxy)
         self.connect_timeout_s = min(self.connect_timeout_s, self.timeout_s)
         self._lock = threading.Lock()
-        self._has_connected = self._has_sent = self.is_abandoned = False
+        self._has_connected = False
+        self._has_sent = False
+        self.is_abandoned = False
         self.certificate = b""
 
     def run(self, work: Callable[[], T]) -> T:
@@ -295,7 +297,8 @@ class _Exchange(Generic[T]):
 
     def _reason(self, error: Exception) -> str:
         cause = cause_of(error)
-        text = (cause is not None and cause.strerror) or str(error)[:200].rstrip(".") or type(error).__name__
+        system_text = cause.strerror if cause is not None else None
+        text = system_text or str(error)[:200].rstrip(".") or type(error).__name__
         return "connection refused" if "connection refused" in text.lower() else text
 
 
@@ -303,7 +306,8 @@ def _bracket_ipv6(connect: Any) -> None:
     """Correct a request for a tunnel: httpcore leaves out the brackets of an IPv6 address (RFC 9110, 9.3.6)."""
     host, _, port = connect.url.target.rpartition(b":")
     if b":" in host and not host.startswith(b"["):
-        connect.url.target = target = b"[%b]:%b" % (host, port)
+        target = b"[%b]:%b" % (host, port)
+        connect.url.target = target
         connect.headers = [(name, target if name.lower() == b"host" else value) for name, value in connect.headers]
 
 

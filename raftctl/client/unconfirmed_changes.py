@@ -42,7 +42,10 @@ class UnconfirmedChanges:
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
         self.check_with = Command("status")
-        self.reason = self.run = self.command = self.typed = ""
+        self.reason = ""
+        self.run = ""
+        self.command = ""
+        self.typed = ""
         self.has_changed_members = False
         self._mark = os.urandom(4).hex()
         self.has_changed = False
