@@ -201,7 +201,7 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
     the file.
     """
     code = getattr(error, "extendedresult", -1)
-    name = str(apsw.mapping_extended_result_codes.get(code) or apsw.mapping_result_codes.get(code) or type(error).__name__)
+    name = _name_of(code) or type(error).__name__
     if is_failed_read(error):
         message = f"{doing} failed with EIO: the disk did not return the data ({path})"
         raise StorageFailed(message, error_name="SQLITE_IOERR_READ", hint=DISK_FAILS_ADVICE) from error
@@ -214,12 +214,23 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
     if name.startswith("SQLITE_CANTOPEN") and _is_too_full_for_a_file(path.parent):
         message = f"{doing} failed with {name}: the disk has no space for a new file ({path})"
         raise StorageFailed(message, error_name="SQLITE_FULL", hint=NO_SPACE_ADVICE) from error
-    advice = next(
-        (advice for prefix, advice in _ADVICE.items() if name.startswith(prefix)), "check the disk and the system log"
-    )
-    if name.startswith("SQLITE_CANTOPEN") and len(bytes(path.resolve())) > _PATH_BYTES_MAX:
-        advice = f"move the data directory: SQLite opens no file whose path is longer than {_PATH_BYTES_MAX} bytes"
-    raise StorageFailed(f"{doing} failed with {name}: {error} ({path})", error_name=name, hint=advice) from error
+    raise StorageFailed(
+        f"{doing} failed with {name}: {error} ({path})", error_name=name, hint=_advice(name, path)
+    ) from error
+
+
+def _name_of(code: int) -> str:
+    """Return SQLite's name of a result code, or "" if the code is unknown."""
+    return str(apsw.mapping_extended_result_codes.get(code) or apsw.mapping_result_codes.get(code, ""))
+
+
+def _advice(error_name: str, path: Path) -> str:
+    if error_name.startswith("SQLITE_CANTOPEN") and len(bytes(path.resolve())) > _PATH_BYTES_MAX:
+        return f"move the data directory: SQLite opens no file whose path is longer than {_PATH_BYTES_MAX} bytes"
+    for prefix, advice in _ADVICE.items():
+        if error_name.startswith(prefix):
+            return advice
+    return "check the disk and the system log"
 
 
 def _is_too_full_for_a_file(directory: Path) -> bool:
@@ -229,7 +240,9 @@ def _is_too_full_for_a_file(directory: Path) -> bool:
     except OSError:
         return False
     lacks_inodes = disk.f_files > 0 and disk.f_favail == 0
-    return (lacks_inodes or disk.f_bavail * disk.f_frsize < _NEW_FILE_BYTES) and not disk.f_flag & os.ST_RDONLY
+    lacks_blocks = disk.f_bavail * disk.f_frsize < _NEW_FILE_BYTES
+    is_read_only = bool(disk.f_flag & os.ST_RDONLY)
+    return (lacks_inodes or lacks_blocks) and not is_read_only
 
 
 def is_failed_read(error: Exception) -> bool:

@@ -72,20 +72,10 @@ class Converter:
         try:
             if self._damage.reason:
                 self.cancel()
-            elif (attempt := self._attempt) is not None:
-                # The attempt's check of the old file holds a view.
-                require_space(self._files, database.path.parent, database.wal.held.size)
-                attempt.follow(changes)
-                if attempt.copied.done():
-                    attempt.finish()
-                    attempt.close()
-                    self._attempt = None
-                    return attempt.path
+            elif self._attempt is not None:
+                return self._continue(self._attempt, changes)
             elif time.monotonic() >= self._not_before.get(database.path, 0.0):
-                require_space(self._files, database.path.parent, database.used_bytes())
-                self._not_before = {database.path: time.monotonic() + RETRY_S}
-                self._attempt = _Attempt(database, self._files)
-                self.obstacle = ""
+                self._begin(database)
         except (RaftError, OSError, *ERRORS) as error:
             if isinstance(error, Damaged):
                 self._damage.record_error(error)
@@ -94,6 +84,24 @@ class Converter:
             self.obstacle = str(error)
             self.cancel()
         return None
+
+    def _begin(self, database: Database) -> None:
+        require_space(self._files, database.path.parent, database.used_bytes())
+        self._not_before = {database.path: time.monotonic() + RETRY_S}
+        self._attempt = _Attempt(database, self._files)
+        self.obstacle = ""
+
+    def _continue(self, attempt: _Attempt, changes: Mapping[bytes, Item | None]) -> Path | None:
+        """Pass the changes on, and return the new file if the attempt is complete."""
+        # The attempt's check of the old file holds a view.
+        require_space(self._files, attempt.source.path.parent, attempt.source.wal.held.size)
+        attempt.follow(changes)
+        if not attempt.copied.done():
+            return None
+        attempt.finish()
+        attempt.close()
+        self._attempt = None
+        return attempt.path
 
     def cancel(self) -> None:
         """Cancel the running attempt, if there is one, and remove its file."""
@@ -214,4 +222,5 @@ class _Attempt:
         """
         end = self._next_key
         while self._waiting:
-            self._builder.change({key: item for key, item in self._waiting.popleft().items() if end is None or key < end})
+            changes = self._waiting.popleft()
+            self._builder.change({key: item for key, item in changes.items() if end is None or key < end})

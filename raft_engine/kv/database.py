@@ -15,16 +15,16 @@ Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; docs/internals/desi
 
 from __future__ import annotations
 
+import math
 import re
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 import apsw
 
@@ -186,7 +186,8 @@ class Database:
         """
         with closing(self.pinned()) as pinned:
             pinned.check_structure()
-            deque(chain(pinned.blocks(), pinned.remembered()), maxlen=0)
+            for _verified in chain(pinned.blocks(), pinned.remembered()):
+                pass
         if self._writer.execute("SELECT 1 FROM items WHERE revision > ? LIMIT 1", (self.meta.applied.index,)).get:
             message = "the write-ahead log has lost commits that were only partly copied to the database file"
             raise damaged_database(message, self.path)
@@ -263,8 +264,10 @@ class Database:
             self.wal.verify(self.wal.held)  # the statements have read held frames without a check
             self.check_last_page()
             writer.execute("COMMIT")
-            self.meta, self.free_pages = meta, _free_pages(writer)
-            if is_large := self.wal.size() >= _REUSED_WAL_BYTES:
+            self.free_pages = _free_pages(writer)
+            self.meta = meta
+            is_large = self.wal.size() >= _REUSED_WAL_BYTES
+            if is_large:
                 write_gradually(self.wal.descriptor, is_urgent)
             # Truncate a small write-ahead log, because an empty log cannot be altered, or be
             # replayed by a program without the checksum VFS. A large log is not truncated, so that
@@ -294,8 +297,8 @@ class Database:
             self._writer.set_busy_timeout(0)
         _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
-        self._checkpointed_bytes = (size := self.file_size()) + -size % self._page_bytes
-        is_complete = bool(frames == moved >= 0)
+        self._checkpointed_bytes = math.ceil(self.file_size() / self._page_bytes) * self._page_bytes
+        is_complete = bool(frames >= 0 and moved == frames)
         if is_complete:
             self.wal.release()
         elif frames > 0:
@@ -378,7 +381,9 @@ class Database:
             connection = self._reader.connection()
             for start in range(0, len(wanted), step):
                 part = wanted[start : start + step]
-                if 2 * connection.execute(_COUNT_MATCHES, [*part, *[None] * (step - len(part))]).get != len(part):
+                padding = [None] * (step - len(part))
+                matches = connection.execute(_COUNT_MATCHES, [*part, *padding]).get
+                if 2 * matches != len(part):
                     return False
             self.check_last_page()
             return True
@@ -555,11 +560,8 @@ class Pinned:
         Comparing the keys of the index with their rows is left to that scan, because the comparison
         would take three times as long here.
         """
-        checks = (
-            ("integrity_check(1)",)
-            if self.meta.format == UNCHECKED_FORMAT
-            else ("quick_check(1)", "integrity_check(remembered)")
-        )
+        has_checksums = self.meta.format != UNCHECKED_FORMAT
+        checks = ["quick_check(1)", "integrity_check(remembered)"] if has_checksums else ["integrity_check(1)"]
         pacer = Pacer()
 
         def is_closed() -> bool:
@@ -572,19 +574,24 @@ class Pinned:
                 finding = str(self.connection.execute(f"PRAGMA {check}").fetchall()[0][0])
                 self.connection.set_progress_handler(None)
             if finding != "ok":
-                # The check reports a page that it cannot read as a finding, and not always with the error.
-                code = re.search(r"error code=(\d+)", finding)
-                if code or is_failed_read(apsw.CorruptError()):
-                    error = apsw.exception_for(int(code[1]) if code else apsw.SQLITE_IOERR_READ)
-                    raise_translated(error, "checking the state machine", self._path)
-                message = f"the structure of the database is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
-                raise damaged_database(message, self._path)
+                self._raise_finding(finding)
+
+    def _raise_finding(self, finding: str) -> NoReturn:
+        """Raise the error for a finding of SQLite's check."""
+        # The check reports a page that it cannot read as a finding, and not always with the error.
+        code = re.search(r"error code=(\d+)", finding)
+        if code or is_failed_read(apsw.CorruptError()):
+            error = apsw.exception_for(int(code[1]) if code else apsw.SQLITE_IOERR_READ)
+            raise_translated(error, "checking the state machine", self._path)
+        message = f"the structure of the database is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
+        raise damaged_database(message, self._path)
 
     def blocks(self) -> Iterator[Block]:
         """Yield the keys in order."""
         count = 0
         for block in self._steps(read_blocks(self.connection, self._path)):
-            self.read_count = count = count + block.row_count
+            count += block.row_count
+            self.read_count = count
             yield block
         with self._reading("reading the state machine"):
             self._verify_frames()
@@ -596,7 +603,8 @@ class Pinned:
         expected = self.meta.window_from
         with self._reading("reading the state machine"):
             cursor: Iterator[Any] = self.connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
-        for row in chain.from_iterable(self._steps(iter(lambda: list(islice(cursor, BLOCK_ROWS_MAX)), []))):
+        batches = iter(lambda: list(islice(cursor, BLOCK_ROWS_MAX)), [])
+        for row in chain.from_iterable(self._steps(batches)):
             numbered = checked_remembered(row, self._path)
             if numbered.number != expected:
                 break
@@ -639,7 +647,9 @@ class Pinned:
 
 def _free_pages(connection: apsw.Connection) -> int:
     """Return the number of pages by which a file can shrink. A file of format 1 never shrinks."""
-    return int(connection.pragma("auto_vacuum") and connection.pragma("freelist_count"))
+    if not connection.pragma("auto_vacuum"):
+        return 0
+    return int(connection.pragma("freelist_count"))
 
 
 @contextmanager

@@ -194,7 +194,7 @@ class Digests:
         """
         with self._changed:
             present = self._present
-            if present is None or present.is_over or not (present.log_id == last_applied or present.is_waiting):
+            if present is None or present.is_over or (present.log_id != last_applied and not present.is_waiting):
                 present = self._present = Digest(take_view(), self._damage.count, view_s)
             self._ask(present)
             return present

@@ -322,10 +322,13 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
         self._replace_by(path)
-        if self._checked is not None and self._checked[0] == last_log_id:
+        if self._checked is None:
+            return
+        checked_at, digest = self._checked
+        if checked_at == last_log_id:
             with self._gate:
-                view = DiskView(last_log_id, self.known_damage) if self._checked[1] else self._view(last_log_id)
-                self._digests.mark(view, self._checked[1])
+                view = DiskView(last_log_id, self.known_damage) if digest else self._view(last_log_id)
+                self._digests.mark(view, digest)
 
     # --- scrubbing --------------------------------------------------------------------------------
 
@@ -356,25 +359,30 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def alarms(self, node_id: NodeId) -> tuple[Alarm, ...]:
         """Return the alarms for a database without page checksums, and for a write-ahead log that cannot shrink."""
-        found = []
-        wal = self._writer.now.database.wal
-        unchecked = "the database has no page checksums yet, so damage can hide a key without being detected"
+        return tuple(alarm for alarm in (self._unchecked_alarm(node_id), self._wal_alarm(node_id)) if alarm is not None)
+
+    def _unchecked_alarm(self, node_id: NodeId) -> Alarm | None:
         if new_format() != FORMAT:
-            found.append(Alarm("state_unchecked", f"{unchecked}: APSW lacks SQLite's checksum VFS", WHEEL_HINT, node_id))
+            why = "APSW lacks SQLite's checksum VFS"
+            hint = WHEEL_HINT
         elif self._converter is not None and self._converter.obstacle and not self.verifies_absence:
+            why = f"its conversion is postponed: {self._converter.obstacle}"
             hint = "if the disk of this node is nearly full, free some space (the conversion is retried automatically)"
-            found.append(
-                Alarm(
-                    "state_unchecked", f"{unchecked}: its conversion is postponed: {self._converter.obstacle}", hint, node_id
-                )
-            )
+        else:
+            return None
+        detail = f"the database has no page checksums yet, so damage can hide a key without being detected: {why}"
+        return Alarm("state_unchecked", detail, hint, node_id)
+
+    def _wal_alarm(self, node_id: NodeId) -> Alarm | None:
+        wal = self._writer.now.database.wal
         held_bytes = wal.held.size
         held_s = time.monotonic() - wal.held_since
-        if held_bytes > ALARM_BYTES and (held_s > ALARM_BESIDE_VIEWS_S or self._writer.held_by_others_s > ALARM_AFTER_S):
-            detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB: a reader has been open for {held_s:.0f} s"
-            hint = "stop the reader: a backup, a transfer, or a process such as raft-engine inspect"
-            found.append(Alarm("wal_held", detail, hint, node_id))
-        return tuple(found)
+        is_held_long = held_s > ALARM_BESIDE_VIEWS_S or self._writer.held_by_others_s > ALARM_AFTER_S
+        if held_bytes <= ALARM_BYTES or not is_held_long:
+            return None
+        detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB: a reader has been open for {held_s:.0f} s"
+        hint = "stop the reader: a backup, a transfer, or a process such as raft-engine inspect"
+        return Alarm("wal_held", detail, hint, node_id)
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -423,8 +431,8 @@ class DiskStore(KeyValueStore, SendsFile):
         A slow read may instead have waited for the GIL or for other reads. In that case, more
         threads would make the delay worse.
         """
-        blocks = blocks_read()
-        before, self._blocks.read = getattr(self._blocks, "read", 0), blocks
+        before = getattr(self._blocks, "read", 0)
+        blocks = self._blocks.read = blocks_read()
         return blocks > before
 
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:

@@ -55,8 +55,11 @@ def read_block(connection: apsw.Connection, start: bytes, end: bytes | None) -> 
         if "no such function" in str(error):
             return None
         raise
+    if found is None:
+        return None
     if not found:
-        return None if found is None else Block(b"", 0, start)
+        return Block(b"", 0, start)
     key_end = len(found) - _END.size
     key_bytes, row_count = _END.unpack_from(found, key_end)
-    return Block(found[: key_end - key_bytes], row_count, found[key_end - key_bytes : key_end])
+    key_start = key_end - key_bytes
+    return Block(data=found[:key_start], row_count=row_count, last_key=found[key_start:key_end])

@@ -120,15 +120,19 @@ class HeldDatabase:
     @property
     def is_checked(self) -> bool:
         """Whether all rows and the structure of the file are verified."""
-        value = None if self._digest is None else self._digest.value
-        is_clean = value is not None and value.done() and not value.cancelled() and value.exception() is None
+        if self._digest is None:
+            return False
+        value = self._digest.value
+        is_clean = value.done() and not value.cancelled() and value.exception() is None
         return is_clean and self.for_digest.checks_structure
 
     def read(self, offset: int, count: int) -> bytes:
-        if offset + count >= self._size and not self._may_end() and offset + 1 < self._size:
+        reaches_end = offset + count >= self._size
+        if reaches_end and not self._may_end() and offset + 1 < self._size:
             count = 1  # the receiver still sees progress
         with self._lock:
-            if offset + count >= (CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size):
+            check_begins_at = CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size
+            if offset + count >= check_begins_at:
                 self.begin_digest()
             try:
                 if self._copy is not None:
@@ -150,9 +154,10 @@ class HeldDatabase:
         view = self.for_digest
         if digest is not None and digest.is_over:
             return True
-        self._is_waiting |= view.checks_structure and view.share_read >= _WORTH_WAITING and DEMAND.factor < 1
+        if view.checks_structure and view.share_read >= _WORTH_WAITING and DEMAND.factor < 1:
+            self._is_waiting = True
         if digest is not None and self._is_waiting:
-            return not wait([digest.value], _WAIT_S).not_done
+            return digest.value in wait([digest.value], _WAIT_S).done
         view.checks_structure = False
         return True
 
@@ -215,7 +220,8 @@ class HeldDatabase:
                 fill(path, descriptor)
                 with self._lock:
                     if self.view.is_open:
-                        self._copy, self._size = descriptor, files.size(descriptor)
+                        self._size = files.size(descriptor)
+                        self._copy = descriptor
                         descriptor = -1
                         self.view.close()
                         self.begin_digest()
@@ -242,17 +248,24 @@ class ArrivingPages:
     def add(self, offset: int, data: bytes) -> None:
         """Verify the next bytes. Offset 0 begins a new file."""
         if offset == 0:
-            self._page_bytes, self._verified_bytes, self._rest, self._is_doubtful = 0, 0, b"", not has_checksums()
-        self._is_doubtful |= offset != self._verified_bytes + len(self._rest)
+            self._page_bytes = 0
+            self._verified_bytes = 0
+            self._rest = b""
+            self._is_doubtful = not has_checksums()
+        if offset != self._verified_bytes + len(self._rest):
+            self._is_doubtful = True
         if self._is_doubtful:
             return
         data = self._rest + data
-        page = self._page_bytes = self._page_bytes or max(int.from_bytes(data[_PAGE_SIZE_AT]), _PAGE_BYTES_MIN)
-        whole = len(data) - len(data) % page
+        if not self._page_bytes:
+            self._page_bytes = max(int.from_bytes(data[_PAGE_SIZE_AT]), _PAGE_BYTES_MIN)
+        whole_bytes = len(data) - len(data) % self._page_bytes
+        lock_page_at = _LOCK_PAGE_AT - self._verified_bytes
         with closing(apsw.Connection(":memory:")) as connection:
-            found = connection.execute(_COUNT_INTACT, (data, page, whole, _LOCK_PAGE_AT - self._verified_bytes)).get
-        self._is_doubtful = found * page != whole
-        self._verified_bytes, self._rest = self._verified_bytes + whole, data[whole:]
+            intact_pages = connection.execute(_COUNT_INTACT, (data, self._page_bytes, whole_bytes, lock_page_at)).get
+        self._is_doubtful = intact_pages * self._page_bytes != whole_bytes
+        self._verified_bytes += whole_bytes
+        self._rest = data[whole_bytes:]
 
 
 @contextmanager

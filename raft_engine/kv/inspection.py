@@ -77,9 +77,13 @@ def _operation(operation: WireOperation) -> Report:
     }
     if operation.kind == PUT:
         report |= {"value_bytes": len(operation.value), "value_base64": base64.b64encode(operation.value).decode()}
-    condition = operation.condition
-    named = "absent" if condition == ABSENT else f"at revision {condition}"
-    return report | {"condition": None if condition is None else named}
+    return report | {"condition": _condition(operation.condition)}
+
+
+def _condition(condition: int | None) -> str | None:
+    if condition is None:
+        return None
+    return "absent" if condition == ABSENT else f"at revision {condition}"
 
 
 @contextmanager
@@ -124,7 +128,8 @@ def _readable(path: Path) -> Iterator[str]:
     If a crash left only the header of a log, SQLite reports SQLITE_PROTOCOL after ten seconds, so
     such an empty log is skipped.
     """
-    wal, index = (path.with_name(f"{path.name}-{name}") for name in ("wal", "shm"))
+    wal = path.with_name(f"{path.name}-wal")
+    index = path.with_name(f"{path.name}-shm")
     if not wal.exists() or wal.stat().st_size == HEADER_BYTES:
         yield uri_of(path, "mode=ro&immutable=1")
     elif index.exists():

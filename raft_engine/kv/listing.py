@@ -25,6 +25,8 @@ from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
 _BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+_ARRAY_32: Final = b"\xdd"
+"""The first byte of an array in msgpack whose length follows in four bytes."""
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
@@ -48,12 +50,17 @@ class Span(msgspec.Struct, frozen=True):
         """Return the first rows, and the key after which to continue. That key is None if there are
         no more rows.
         """
-        source = (self.connection, self.path, self.start, self.end)
-        is_long = limit >= 2 * BLOCK_ROWS_MAX and library_path() is not None  # a block waits for the GIL only once
-        rows = chain.from_iterable(map(Block.rows, read_blocks(*source))) if is_long else read_rows(*source)
+        rows: Iterator[Row]
+        if limit >= 2 * BLOCK_ROWS_MAX and library_path() is not None:  # a block waits for the GIL only once
+            blocks = read_blocks(self.connection, self.path, self.start, self.end)
+            rows = chain.from_iterable(map(Block.rows, blocks))
+        else:
+            rows = read_rows(self.connection, self.path, self.start, self.end)
+        if self.changes:
+            rows = merged(rows, self.changes)
         page: list[Row] = []
         size = 0
-        for row in merged(rows, self.changes) if self.changes else rows:
+        for row in rows:
             if len(page) == limit or size >= PAGE_BYTES:
                 return page, page[-1][0]
             page.append(row)
@@ -74,40 +81,52 @@ class Span(msgspec.Struct, frozen=True):
             if block.last_key >= first_change or count + block.row_count > limit or size >= PAGE_BYTES:
                 break
             parts.append(block.rows_data)
-            count = count + block.row_count
-            size = size + len(block.data)
+            count += block.row_count
+            size += len(block.data)
             last = block.last_key
         else:
             if not self.changes:
                 last = None
         if not count:
             return self.rows(limit)
-        return msgspec.Raw(b"".join([b"\xdd", count.to_bytes(4), *parts])), last
+        return msgspec.Raw(b"".join([_ARRAY_32, count.to_bytes(4), *parts])), last
 
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `rows`, but read only the keys, from the index. Keys in the index have no CRC.
         Deletions may shorten the page.
+        """
+        stored = self._stored_keys(limit + 1)
+        has_more = len(stored) > limit
+        keys = stored[:limit]
+        last = keys[-1] if has_more else self.end
+        changes = {key: item for key, item in self.changes.items() if key <= last}
+        if changes:
+            unchanged = [key for key in keys if key not in changes]
+            written = [key for key, item in changes.items() if item]
+            keys = sorted(unchanged + written)
+        if len(keys) > limit:
+            return keys[:limit], keys[limit - 1]
+        return keys, (last if has_more else None)
+
+    def _stored_keys(self, limit: int) -> list[bytes]:
+        """Return the first keys in the database.
 
         SQLite joins the keys into one value, because each returned row would have to wait for the
         GIL.
         """
-        bounds = (self.start, self.end, limit + 1)
+        bounds = (self.start, self.end, limit)
         count, size, joined = self.connection.execute(_JOINED_KEYS, bounds).get
         keys: list[bytes] = joined.split(b"\n") if count and joined else []
         if count and (len(keys) != count or len(joined) != size + count - 1):  # a key is not a line of text
             keys = [cast("bytes", key) for (key,) in self.connection.execute(_KEYS, bounds)]
         keys.sort()  # SQLite does not guarantee the order of the joined keys
-        last = keys[limit - 1] if count > limit else self.end
-        changes = {key: item for key, item in self.changes.items() if key <= last}
-        keys = keys[:limit]
-        if changes:
-            keys = sorted([*(key for key in keys if key not in changes), *(key for key, item in changes.items() if item)])
-        return keys[:limit], keys[limit - 1] if len(keys) > limit else last if count > limit else None
+        return keys
 
     def count(self) -> int:
         """Return the number of keys."""
         stored: int = self.connection.execute(_COUNT, (self.start, self.end)).get
-        return stored + _growth(self.changes, _stored_sizes(self.connection, list(self.changes)))[0]
+        added_keys, _added_bytes = _growth(self.changes, _stored_sizes(self.connection, list(self.changes)))
+        return stored + added_keys
 
 
 def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[tuple[int, int]]:
@@ -120,7 +139,9 @@ def _growth(changes: Mapping[bytes, Item | None], old: Sequence[tuple[int, int]]
     their keys. The database may already contain some of the changes.
     """
     sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
-    return len(sizes) - sum(count for count, _ in old), sum(sizes) - sum(size for _, size in old)
+    old_keys = sum(count for count, _ in old)
+    old_bytes = sum(size for _, size in old)
+    return len(sizes) - old_keys, sum(sizes) - old_bytes
 
 
 @contextlib.contextmanager

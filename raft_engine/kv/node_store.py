@@ -20,9 +20,8 @@ def open_node_store(data_dir: DataDir) -> DiskStore:
     """
     directory = data_dir.state_machine_path
     point = data_dir.snapshots.newest()
-    is_needed = (
-        point is not None and point.is_point and not received_path(data_dir.path / SNAPSHOT_DIRECTORY, point).exists()
-    )
-    if point is not None and is_needed and newest_file(directory) is None:
-        raise older_than_point(BEFORE_LOG, point.last_log_id, data_dir.path)
+    if point is not None and point.is_point:
+        awaits_installation = received_path(data_dir.path / SNAPSHOT_DIRECTORY, point).exists()
+        if not awaits_installation and newest_file(directory) is None:
+            raise older_than_point(BEFORE_LOG, point.last_log_id, data_dir.path)
     return DiskStore(directory, cluster_id=lambda: data_dir.identity.cluster_id, converts=True)

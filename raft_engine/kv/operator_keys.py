@@ -92,8 +92,9 @@ class OperatorKeys(MemoryStore):
     def _timed_view(self) -> tuple[_ApplicationView, float]:
         """Return a view and its cost in seconds. Most applications encode their whole state at once."""
         begun = time.monotonic()
-        parts = dict[str, str]()
-        return _ApplicationView(*self._take_snapshot(parts), parts), time.monotonic() - begun
+        parts: dict[str, str] = {}
+        last_applied, chunks = self._take_snapshot(parts)
+        return _ApplicationView(last_applied, chunks, parts), time.monotonic() - begun
 
 
 def is_marked(entry: Entry) -> bool:

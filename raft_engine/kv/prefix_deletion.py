@@ -50,4 +50,5 @@ def next_deletion(store: KeyValueStore, prefix: bytes, after: bytes, revision: i
         rows = [row for row in rows if not row[0].startswith(KEY_PREFIX)]
     operations = [(DELETE, key, b"", written) for key, _, written in rows if written <= revision]
     data = msgspec.msgpack.encode((COMMAND_VERSION, None, operations)) if operations else b""
-    return Deletion(data, len(operations), [key for key, _, written in rows if written > revision], following)
+    kept = [key for key, _, written in rows if written > revision]
+    return Deletion(data, len(operations), kept, following)

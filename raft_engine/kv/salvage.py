@@ -23,7 +23,7 @@ from typing import Any, Final
 from raft_engine.common.pacer import paced
 from raft_engine.errors import Damaged
 from raft_engine.kv.building import Builder
-from raft_engine.kv.commands import CHECK, Applied, Command, Delete, decode_command, encode_operations
+from raft_engine.kv.commands import CHECK, Applied, Command, Delete, WireOperation, decode_command, encode_operations
 from raft_engine.kv.connections import ERRORS, raise_translated
 from raft_engine.kv.database import Pinned
 from raft_engine.kv.store import KeyValueStore
@@ -63,18 +63,27 @@ class Gaps:
         is unknown, so the keys that the command writes become gaps too.
         """
         for entry in entries:
-            command = decode_command(entry.data) if entry.kind == EntryKind.NORMAL else None
-            operations = command.operations if isinstance(command, Command) else []
+            operations = _operations_in(entry)
             written = {operation.key for operation in operations if operation.kind != CHECK}
-            if written and any(one.condition is not None and self._may_be_gap(store, one.key) for one in operations):
+            compared = [operation.key for operation in operations if operation.condition is not None]
+            if written and any(self._may_be_gap(store, key) for key in compared):
                 self.keys |= written
                 deletions = encode_operations([Delete(key) for key in written])
                 store.apply([make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, deletions)])
-            elif isinstance(result := store.apply([entry])[0], Applied) and not result.duplicate:
+                continue
+            result = store.apply([entry])[0]
+            if isinstance(result, Applied) and not result.duplicate:
                 self.keys -= written
 
     def _may_be_gap(self, store: KeyValueStore, key: bytes) -> bool:
         return key in self.keys or (self.unnamed > 0 and store.get(key) is None)
+
+
+def _operations_in(entry: Entry) -> list[WireOperation]:
+    if entry.kind != EntryKind.NORMAL:
+        return []
+    command = decode_command(entry.data)
+    return command.operations if isinstance(command, Command) else []
 
 
 def salvage(view: Pinned, target: Path) -> Gaps:
@@ -97,7 +106,9 @@ def salvage(view: Pinned, target: Path) -> Gaps:
     except (*ERRORS, OSError) as error:
         raise_translated(error, "saving the intact keys", target)
     missing = view.key_count - builder.key_count
-    return Gaps(named if missing > 0 else set(), max(0, missing - len(named)))
+    if missing <= 0:
+        return Gaps(set(), unnamed=0)
+    return Gaps(named, unnamed=max(0, missing - len(named)))
 
 
 class _Copier:
@@ -144,7 +155,9 @@ class _Copier:
         the revision.
         """
         with suppress(Damaged):
-            return 0 < checked_item(row[0], row[1], row[2], row[3], self._path)[1] <= self._view.last_applied.index
+            key, value, revision, crc = row
+            checked_item(key, value, revision, crc, self._path)
+            return bool(0 < revision <= self._view.last_applied.index)
         return False
 
     def _readable(self, statement: str, *values: int) -> Iterator[Any]:

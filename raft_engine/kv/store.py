@@ -189,8 +189,11 @@ class KeyValueStore(ABC):
         have no other use.
         """
         rows, following = self.scan(prefix, after, limit)
-        fit = bisect_left(list(accumulate(len(row[0]) + len(row[1]) for row in rows)), PAGE_BYTES) + 1
-        return (rows[:fit], rows[fit - 1][0]) if fit < len(rows) else (rows, following)
+        sizes_so_far = list(accumulate(len(key) + len(value) for key, value, _ in rows))
+        fit = bisect_left(sizes_so_far, PAGE_BYTES) + 1
+        if fit < len(rows):
+            return rows[:fit], rows[fit - 1][0]
+        return rows, following
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `scan`, but without values and revisions. A page may be short or empty, even if more
@@ -338,7 +341,9 @@ class KeyValueStore(ABC):
         return Applied(entry.term, entry.node_id, entry.index)
 
     def _failed_condition(self, operations: Sequence[WireOperation]) -> ConditionFailed | None:
-        for operation in operations if len(operations) < MANY_OPERATIONS else self._in_doubt(operations):
+        if len(operations) >= MANY_OPERATIONS:
+            operations = self._in_doubt(operations)
+        for operation in operations:
             condition = operation.condition
             if condition is not None:
                 item = self._find(operation.key)

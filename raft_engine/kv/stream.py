@@ -173,6 +173,12 @@ def _decode_head(block: bytes, where: str) -> Head:
     return head
 
 
+def _is_one_block(chunk: bytes) -> bool:
+    """Return whether a chunk is exactly one block, as it was written."""
+    body_bytes = max(0, len(chunk) - LENGTH.size)
+    return len(chunk) <= BLOCK_BYTES_MAX and chunk[: LENGTH.size] == LENGTH.pack(body_bytes)
+
+
 def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the blocks of a stream that may be cut anywhere.
 
@@ -181,12 +187,8 @@ def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """
     buffer = bytearray()
     for chunk in chunks:
-        if (
-            not buffer
-            and len(chunk) <= BLOCK_BYTES_MAX
-            and chunk[: LENGTH.size] == LENGTH.pack(max(0, len(chunk) - LENGTH.size))
-        ):
-            yield chunk[LENGTH.size :]  # the chunk is exactly one block, as it was written
+        if not buffer and _is_one_block(chunk):
+            yield chunk[LENGTH.size :]
             continue
         buffer += chunk
         offset = 0

@@ -33,7 +33,8 @@ class VerifyingVfs(apsw.VFS):
         name = f"raft-engine-{id(self)}"
         path = log.path.resolve()
         super().__init__(name, base_vfs())
-        self.name = name if bytes(path).decode("utf-8", "replace") == str(path) else ""
+        is_utf8 = bytes(path).decode("utf-8", "replace") == str(path)
+        self.name = name if is_utf8 else ""
         self._descriptor = descriptor
         self._log = log
         self._has_checksums = has_checksums

@@ -70,13 +70,14 @@ class WriteAheadLog:
         for first in range(len(self._page_crcs), frames, _FRAMES_PER_READ):
             data = memoryview(self._read(min(_FRAMES_PER_READ, frames - first) * step, size))
             self._page_crcs.extend([crc32(data[at + _FRAME_HEADER_BYTES : at + step]) for at in range(0, len(data), step)])
-            size = size + len(data)
+            size += len(data)
             crc = crc32(data, crc)
         self.held = Held(size, crc)
 
     def release(self) -> None:
         """Record that every frame is in the file."""
-        self.held, self._page_crcs = Held(), array("L")
+        self.held = Held()
+        self._page_crcs = array("L")
         # After a truncation, ext4 (auto_da_alloc) writes out the whole file when any descriptor of it
         # is next closed. That costs nothing now. The end of a long view would do it with the GIL held,
         # and miss enough heartbeats for an election.
@@ -103,14 +104,18 @@ class WriteAheadLog:
         crcs = self._page_crcs
         frame, within = divmod(offset - HEADER_BYTES, self._frame_bytes)
         is_page = within == _FRAME_HEADER_BYTES and within + len(page) == self._frame_bytes
-        return not (is_page and 0 <= frame < len(crcs)) or crc32(page) == crcs[frame]
+        if not (is_page and 0 <= frame < len(crcs)):
+            return True
+        return crc32(page) == crcs[frame]
 
     def has_commit_after(self, frames: int) -> bool:
         """Return whether the log has a commit after the first `frames` frames, which are the frames
         that SQLite's recovery has accepted.
         """
         first = HEADER_BYTES + frames * self._frame_bytes
-        return any(any(self._read(4, at + 4)) for at in range(first, self.size(), self._frame_bytes))
+        # The second field of a frame's header, the size of the database, is zero unless the frame ends a commit.
+        sizes = (self._read(4, at + 4) for at in range(first, self.size(), self._frame_bytes))
+        return any(int.from_bytes(size) for size in sizes)
 
     def size(self) -> int:
         with self._lock:
