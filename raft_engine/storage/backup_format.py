@@ -79,18 +79,21 @@ class LeftOut(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, keys: Collection[bytes], unnamed: int) -> LeftOut:
         names = sorted(keys)
-        fit = bisect(list(accumulate(len(name) + 4 for name in names)), LEFT_OUT_BYTES_MAX)
+        sizes_so_far = list(accumulate(len(name) + 4 for name in names))
+        fit = bisect(sizes_so_far, LEFT_OUT_BYTES_MAX)
         return cls(len(names) + unnamed, tuple(names[:fit]))
 
     @property
     def lines(self) -> list[str]:
         """A headline and the keys, for people. The keys may hold control characters."""
+        keys_are = "key is" if self.count == 1 else "keys are"
+        lines = [f"{self.count:,} damaged {keys_are} left out:"]
+        lines += [f"  {key.decode('utf-8', 'backslashreplace')}" for key in self.keys]
         unnamed = self.count - len(self.keys)
-        return [
-            f"{self.count:,} damaged {'key is' if self.count == 1 else 'keys are'} left out:",
-            *(f"  {key.decode('utf-8', 'backslashreplace')}" for key in self.keys),
-            *([f"  {unnamed:,} whose {'name is' if unnamed == 1 else 'names are'} not known"] if unnamed else []),
-        ]
+        if unnamed:
+            names_are = "name is" if unnamed == 1 else "names are"
+            lines.append(f"  {unnamed:,} whose {names_are} not known")
+        return lines
 
 
 class BackupDescription(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

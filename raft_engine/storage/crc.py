@@ -22,14 +22,17 @@ def continued_crc(first: int, data: bytes, second: int) -> int:
         return zlib.crc32(data, first)
     for place, digit in enumerate(len(data).to_bytes(4, "little")):
         if digit:
-            first = _product(first, _shift(digit << 8 * place))
+            first = _product(first, _shift(digit * 256**place))
     return first ^ second
 
 
 @cache
 def _shift(size: int) -> int:
     """Return the factor by which `size` more bytes change a CRC."""
-    return _ONE >> 8 if size == 1 else _product(_shift(size // 2), _shift(size - size // 2))
+    if size == 1:
+        return _ONE >> 8
+    half = size // 2
+    return _product(_shift(half), _shift(size - half))
 
 
 def _product(left: int, right: int) -> int:
@@ -37,6 +40,6 @@ def _product(left: int, right: int) -> int:
     while left:
         if left & _ONE:
             product ^= right
-        left = left << 1 & 0xFFFFFFFF
-        right = right >> 1 ^ _POLYNOMIAL if right & 1 else right >> 1
+        left = (left << 1) & 0xFFFFFFFF
+        right = (right >> 1) ^ _POLYNOMIAL if right & 1 else right >> 1
     return product

@@ -72,7 +72,8 @@ class DiskCall:
         writes = _writes_of(self._thread)
         if writes is not None and self._writes is not None and writes > self._writes:
             self._waited_ms -= self._counted_at_ms
-        self._writes, self._counted_at_ms = writes, self._waited_ms
+        self._writes = writes
+        self._counted_at_ms = self._waited_ms
 
 
 def _writes_of(thread: int) -> int | None:

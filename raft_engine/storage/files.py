@@ -82,7 +82,9 @@ class Files:
             create: Create it if it does not exist.
             write: Open it for writing as well as reading.
         """
-        flags = os.O_CLOEXEC | os.O_NOFOLLOW | (os.O_RDWR if write else os.O_RDONLY) | (os.O_CREAT if create else 0)
+        flags = os.O_CLOEXEC | os.O_NOFOLLOW | (os.O_RDWR if write else os.O_RDONLY)
+        if create:
+            flags |= os.O_CREAT
         return SPARES.open(path, flags, FILE_MODE)
 
     def close(self, descriptor: int) -> None:

@@ -130,8 +130,11 @@ def check_generation(path: Path, files: Files) -> None:
         OSError: A system call failed.
     """
     found = _misplaced(path, files)
-    if found is not None and not belongs(*found):
-        raise _foreign(path, *found)
+    if found is None:
+        return
+    generation, stored = found
+    if not belongs(generation, stored):
+        raise _foreign(path, generation, stored)
 
 
 def belongs(generation: str, stored: Generations) -> bool:
@@ -140,9 +143,9 @@ def belongs(generation: str, stored: Generations) -> bool:
 
     A crash, or a version without generations, may have left no generation beside the vote.
     """
-    return (
-        generation == stored.generation or not stored.generation or (stored.retired != "" and generation == stored.retired)
-    )
+    if not stored.generation or generation == stored.generation:
+        return True
+    return stored.retired != "" and generation == stored.retired
 
 
 def _name_next_log(path: Path, files: Files) -> None:

@@ -97,7 +97,8 @@ class HardStateFile:
         if hard_state.recovery is None and stored.retired:
             stored = Generations(stored.generation)
         fields = asdict(_bounded(hard_state)) | asdict(stored)
-        self._slots.write(_encoder.encode(_Owned(**fields, owner=self.owner) if self.owner else _Kept(**fields)))
+        content = _Owned(**fields, owner=self.owner) if self.owner else _Kept(**fields)
+        self._slots.write(_encoder.encode(content))
         self.value = hard_state
         self.generations = stored
 
@@ -126,7 +127,8 @@ def read_hard_state(directory: Path, files: Files) -> tuple[HardState, bool]:
         OSError: A system call failed.
     """
     value, is_whole = _read(directory / FILE_NAME, files)
-    return _decode(value, directory / FILE_NAME)[0], is_whole
+    hard_state, _generations, _owner = _decode(value, directory / FILE_NAME)
+    return hard_state, is_whole
 
 
 def read_generations(directory: Path, files: Files) -> Generations:
@@ -137,7 +139,9 @@ def read_generations(directory: Path, files: Files) -> Generations:
         NewerFormat: A later version wrote the data.
         OSError: A system call failed.
     """
-    return _decode(_read(directory / FILE_NAME, files)[0], directory / FILE_NAME)[1]
+    value, _is_whole = _read(directory / FILE_NAME, files)
+    _hard_state, generations, _owner = _decode(value, directory / FILE_NAME)
+    return generations
 
 
 def read_owner(directory: Path, files: Files) -> str:
@@ -148,7 +152,9 @@ def read_owner(directory: Path, files: Files) -> str:
         NewerFormat: A later version wrote the data.
         OSError: A system call failed.
     """
-    return _decode(_read(directory / FILE_NAME, files)[0], directory / FILE_NAME)[2]
+    value, _is_whole = _read(directory / FILE_NAME, files)
+    _hard_state, _generations, owner = _decode(value, directory / FILE_NAME)
+    return owner
 
 
 def _read(path: Path, files: Files) -> tuple[bytes, bool]:

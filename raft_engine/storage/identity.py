@@ -199,7 +199,8 @@ def new_incarnation(files: Files) -> Incarnation:
 def _copied(identity: Identity, created_at: str) -> Copied:
     """Return what kind of copy this directory is. The directory counts as a copy until it is confirmed."""
     before = identity.hard_state_created_at
-    if not (before and created_at and identity.has_promised) or before == created_at:
+    is_other_file = before and created_at and before != created_at
+    if not (is_other_file and identity.has_promised):
         return identity.copied
     return Copied.MOVED if identity.ended_in_order and identity.copied is Copied.NO else Copied.RUNNING
 

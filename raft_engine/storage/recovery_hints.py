@@ -44,17 +44,19 @@ def with_hint(error: Damaged, hint: str) -> Damaged:
 
 def for_node(hint: str, node_id: int) -> Hint:
     """Return the hint with this id in place of the placeholder `NODE`, and with commands that fit this machine."""
-    filled = {"NODE": str(node_id)}
-    return Hint(
-        *(HintStep(step.text, here().fit([filled.get(word, word) for word in step.command])) for step in steps_of(hint))
-    )
+    steps = []
+    for step in steps_of(hint):
+        command = [str(node_id) if word == "NODE" else word for word in step.command]
+        steps.append(HintStep(step.text, here().fit(command)))
+    return Hint(*steps)
 
 
 def name_node(error: BaseException, node_id: int) -> None:
     """Put the node's id into the hint of an error, because the stores write their hints without knowing it."""
     if isinstance(error, StorageError | StorageFailed) and error.hint:
         error.hint = for_node(error.hint, node_id)
-        error.args = (f"{error.detail if isinstance(error, StorageError) else error.message}; hint: {error.hint}",)
+        detail = error.detail if isinstance(error, StorageError) else error.message
+        error.args = (f"{detail}; hint: {error.hint}",)
 
 
 def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:

@@ -172,7 +172,8 @@ class SnapshotFiles:
 
     def newest(self) -> SnapshotMeta | None:
         # The event loop calls this method, so it must not wait for the lock, which is held during disk calls.
-        return next(iter(self._kept[-1:]), None)
+        last = self._kept[-1:]
+        return last[0] if last else None
 
     def is_newest_missing(self) -> bool:
         """Return whether another program has deleted the file of the newest snapshot."""
@@ -408,7 +409,10 @@ class SnapshotFiles:
         file's descriptor for `free`.
         """
         unnamed = []
-        for old in [meta for meta in self._kept[:-1] if meta.is_point or meta not in self._kept[-self._keep :]]:
+        recent = self._kept[-self._keep :]
+        for old in self._kept[:-1]:
+            if old in recent and not old.is_point:
+                continue
             path = self._path(old.snapshot_id)
             with suppress(FileNotFoundError):
                 if old.size_bytes > STEP_BYTES and not (old.is_point or self._is_read(old.snapshot_id)):
@@ -456,8 +460,10 @@ class SnapshotFiles:
 
     def _reject(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
         _logger.warning("the snapshot %s is rejected and will be fetched again: %s", meta.snapshot_id, reason)
-        earlier = 0 if self.rejection is None else self.rejection.damaged_count
-        self.rejection = Rejection(meta, reason, earlier + (not lacks_space), lacks_space)
+        damaged_count = 0 if self.rejection is None else self.rejection.damaged_count
+        if not lacks_space:
+            damaged_count += 1
+        self.rejection = Rejection(meta, reason, damaged_count, lacks_space)
 
     def _verify(self, receiving: _Receiving, check_file: CheckFile | None) -> None:
         """Verify the received snapshot. If it is damaged, the transfer starts over."""

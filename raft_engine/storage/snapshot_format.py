@@ -90,8 +90,8 @@ def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterat
         prefix = _CHUNK.pack(len(chunk), crc)
         yield prefix + chunk
         running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
-        size = size + _CHUNK.size + len(chunk)
-        count = count + 1
+        size += _CHUNK.size + len(chunk)
+        count += 1
     covered = _TRAILER.pack(_TRAILER_MARK, count, size + _TRAILER.size, 0)[:_TRAILER_CRC_AT]
     yield covered + zlib.crc32(covered, running).to_bytes(4, "little")
 
@@ -176,8 +176,8 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
             raise Damaged(f"checksum of snapshot chunk {count} does not match", path=path, offset=offset)
         yield chunk
         running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
-        offset = offset + _CHUNK.size + length
-        count = count + 1
+        offset += _CHUNK.size + length
+        count += 1
     trailer = read_at(end, _TRAILER.size)
     if len(trailer) != _TRAILER.size:
         raise Damaged("the snapshot is cut short", path=path, offset=end)
@@ -238,4 +238,6 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
         meta = _meta_decoder.decode(encoded_meta)
     if meta.is_point != (version == VERSION):
         raise Damaged(f"snapshot {meta.snapshot_id} cannot have format {version}", path=path, offset=0)
-    return meta if meta.is_point else msgspec.structs.replace(meta, size_bytes=size), fixed + encoded_meta
+    if not meta.is_point:
+        meta = msgspec.structs.replace(meta, size_bytes=size)
+    return meta, fixed + encoded_meta

@@ -51,8 +51,9 @@ class AuditFile:
                 file = self._files.open(self._path, create=True)
                 size = 0
             # A full disk may have cut off the previous line.
-            is_torn = size > 0 and self._files.pread(file, 1, size - 1) != b"\n"
-            self._files.pwrite(file, b"\n" * is_torn + line + b"\n", size)
+            if size > 0 and self._files.pread(file, 1, size - 1) != b"\n":
+                line = b"\n" + line
+            self._files.pwrite(file, line + b"\n", size)
         finally:
             self._files.close(file)
 
@@ -68,8 +69,10 @@ class AuditFile:
                 rest = b""
                 while end:
                     start = max(0, end - _READ_BYTES)
-                    rest, *lines = (self._files.pread(file, end - start, start) + rest).split(b"\n")
-                    yield from filter(None, reversed(lines if start else [rest, *lines]))
+                    lines = (self._files.pread(file, end - start, start) + rest).split(b"\n")
+                    if start:
+                        rest = lines.pop(0)  # this line may begin in the part that is read next
+                    yield from filter(None, reversed(lines))
                     end = start
 
     def _move_older(self) -> None:

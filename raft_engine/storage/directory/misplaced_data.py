@@ -55,7 +55,9 @@ def data_elsewhere(path: Path, cluster: str, node_id: NodeId, fstab: Path = _FST
     if volume is not None:
         return f"{path} is empty, and the volume {volume} is not mounted although {fstab} lists it"
     for candidate in _candidates(path):
-        if not (is_member and candidate.suffix == ".lost") and holds_data(candidate, cluster, node_id):
+        if is_member and candidate.suffix == ".lost":
+            continue
+        if holds_data(candidate, cluster, node_id):
             return f"{path} is empty, but {candidate} holds data of node {node_id} of cluster {cluster!r}"
     return ""
 
@@ -89,14 +91,17 @@ def _not_mounted(path: Path, fstab: Path) -> Path | None:
     real = Path(os.path.realpath(path))
     for line in lines:
         fields = line.split()
-        if len(fields) < 4 or line.lstrip().startswith("#") or "noauto" in fields[3].split(","):
+        if len(fields) < 4 or fields[0].startswith("#"):
             continue
+        source = Path(fields[0].replace("\\040", " "))
         point = Path(fields[1].replace("\\040", " "))
+        options = fields[3].split(",")
         is_on_path = real.is_relative_to(point) or path.is_relative_to(point)
-        if not point.is_absolute() or not is_on_path or os.path.ismount(os.path.realpath(point)):
+        if "noauto" in options or not point.is_absolute() or not is_on_path:
             continue
-        is_bind = not {"bind", "rbind"}.isdisjoint(fields[3].split(","))
-        if not (is_bind and _is_bound(Path(fields[0].replace("\\040", " ")), point)):
+        is_bind = "bind" in options or "rbind" in options
+        is_mounted = os.path.ismount(os.path.realpath(point)) or (is_bind and _is_bound(source, point))
+        if not is_mounted:
             return point
     return None
 

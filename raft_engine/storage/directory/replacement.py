@@ -196,7 +196,10 @@ def _move_old(path: Path, plan: _Plan, files: Files) -> None:
     place yet, or if it has no replacement.
     """
     for part in PARTS:
-        if not files.exists(path / part) or (part in plan.parts and not files.exists(path / plan.comes / part)):
+        if not files.exists(path / part):
+            continue
+        is_new = part in plan.parts and not files.exists(path / plan.comes / part)
+        if is_new:
             continue
         if not plan.goes or files.exists(path / plan.goes / part):
             message = f"{part} appeared in the directory while the data of this node was being replaced"
@@ -212,7 +215,7 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
     """
     with decoding("the plan", path=path):
         plan = msgspec.json.decode(data, type=_Plan)
-    names = [plan.comes, *([plan.goes] if plan.goes else [])]
+    names = [plan.comes, plan.goes] if plan.goes else [plan.comes]
     if not all(map(is_name, names)) or not set(plan.parts) <= set(PARTS) or set(names) & set(PARTS):
         raise Damaged(f"the replacement plan names an unexpected file: {[*names, *plan.parts]}", path=path)
     return plan

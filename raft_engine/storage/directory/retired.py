@@ -49,39 +49,54 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
     with disk_errors("listing retired data", path):
         names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
         found: list[Retired] = []
-        # The last entry taken over from the cluster of the directories so far, or None for the
-        # present cluster.
-        held: LogId | None = None
-        for directory in (path / name for name in reversed(names)):
+        # The directories are visited from the newest to the oldest. `taken_over` is the last entry that was
+        # taken over from the cluster of the current directory, or None while that is the present cluster.
+        taken_over: LogId | None = None
+        for name in reversed(names):
+            directory = path / name
             if directory.is_symlink() or not directory.is_dir():
                 continue
             kept: str | None = "the reason for retiring it is not recorded"
             reason = why_replaced(directory, files) or ""
-            if is_replaced(directory, files) and _is_of_present_cluster(directory, path, files):
-                kept = None if held is None else _ONLY_COPY
-            elif is_replaced(directory, files):
-                held = BEFORE_LOG
-                kept = _ONLY_COPY
-                with suppress(StorageError, FileNotFoundError):
-                    if (identity := load_identity(directory, files)) is not None:
-                        held = continues.get(identity.cluster_id, BEFORE_LOG)
-                        kept = _ONLY_COPY if identity.log_created and last_log_id(directory, files) > held else None
+            if is_replaced(directory, files):
+                if _is_of_present_cluster(directory, path, files):
+                    may_hold_more = taken_over is not None
+                else:
+                    taken_over, may_hold_more = _taken_over_from(directory, continues, files)
+                kept = _ONLY_COPY if may_hold_more else None
             elif (note := read_note(directory, files)) is not None:
                 reason = note.recovery.reason
-                kept = _ONLY_COPY if held is not None and note.recovery.until > held else None
-                if kept is not None:  # only the newer directories show that this directory belongs to an earlier cluster
-                    found = [_kept_if_replaced(path, one, files) for one in found]
+                kept = None
+                if taken_over is not None and note.recovery.until > taken_over:
+                    kept = _ONLY_COPY
+                    # Only the newer directories show that this directory belongs to an earlier cluster.
+                    found = [_kept_if_replaced(path, newer, files) for newer in found]
             size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
             found.append(Retired(directory.name, size_bytes, reason, kept))
     return found[::-1]
 
 
+def _taken_over_from(directory: Path, continues: Mapping[str, LogId], files: Files) -> tuple[LogId, bool]:
+    """Return the last entry that was taken over from the earlier cluster of a replaced directory, and
+    whether the directory may hold later entries.
+    """
+    taken_over = BEFORE_LOG
+    with suppress(StorageError, FileNotFoundError):
+        identity = load_identity(directory, files)
+        if identity is not None:
+            taken_over = continues.get(identity.cluster_id, BEFORE_LOG)
+            return taken_over, identity.log_created and last_log_id(directory, files) > taken_over
+    return taken_over, True
+
+
 def _is_of_present_cluster(directory: Path, path: Path, files: Files) -> bool:
     """Return whether a replaced directory is an earlier incarnation of the node in the same cluster."""
     with suppress(StorageError, FileNotFoundError):
-        old, present = load_identity(directory, files), load_identity(path, files)
+        old = load_identity(directory, files)
+        present = load_identity(path, files)
         if old is not None and present is not None:
-            return "" != old.cluster_id == present.cluster_id and old.incarnation != present.incarnation
+            is_same_cluster = old.cluster_id != "" and old.cluster_id == present.cluster_id
+            return is_same_cluster and old.incarnation != present.incarnation
     return False
 
 

@@ -166,7 +166,8 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
     retired_before = stored.retired
     if files.exists(path / LOG_DIRECTORY):
         found = read_generation(path, files)
-        retires = (found or new_generation(files)) if belongs(found, stored) else ""
+        if belongs(found, stored):
+            retires = found or new_generation(files)
         if stored.retired and found == stored.retired:  # the log was moved back by hand
             retired_before = stored.generation
     return Wipe(
@@ -321,26 +322,32 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
     found = read_generation(path / name, files)
     if found != stored.retired:
         last = _last_retired(path, stored, files)
+        where = f"in {last}" if last else "no longer there"
         raise WouldLose(
-            f"{name} does not belong to the last wipe, whose data is {f'in {last}' if last else 'no longer there'}: entries that the "
+            f"{name} does not belong to the last wipe, whose data is {where}: entries that the "
             "node acknowledged in between would be lost",
             path=str(path),
             hint="restore that directory, or let the node catch up" if last else "let the node catch up",
         )
-    purged = read_marks(path / name, files).purged
-    snapshots = path / name / SNAPSHOT_DIRECTORY
-    newest = max(read_snapshot_metas(snapshots, files), key=lambda meta: meta.last_log_id, default=NO_SNAPSHOT)
-    if newest.is_point and not (files.names(path / name / "sm") or files.exists(received_path(snapshots, newest))):
-        message = f"its snapshot is a point (a checkpoint without data) at {newest.last_log_id}, and the state machine with the data is missing"
-        raise StorageError(message, path=str(path / name), hint="put sm/ back into the retired directory")
-    if purged.index > newest.last_log_id.index:
-        message = f"its log begins after entry {purged.index}, and the snapshot of the earlier entries is missing"
-        raise StorageError(message, path=str(path / name), hint="put the snapshots back into the retired directory")
+    _check_is_complete(path / name, files)
     note = next((note for note in notes_in(path, files) if note.retired == name and note.retires in {found, ""}), None)
     # The state before the wipe is unknown, or belongs to several wipes.
     if note is None or note.recovery != hard_state.recovery:
         return Wipe(name, hard_state.recovery, hard_state.recovery)
     return note
+
+
+def _check_is_complete(retired: Path, files: Files) -> None:
+    """Check that retired data has the state before its first entry, in a snapshot or in the state machine."""
+    purged = read_marks(retired, files).purged
+    snapshots = retired / SNAPSHOT_DIRECTORY
+    newest = max(read_snapshot_metas(snapshots, files), key=lambda meta: meta.last_log_id, default=NO_SNAPSHOT)
+    if newest.is_point and not (files.names(retired / "sm") or files.exists(received_path(snapshots, newest))):
+        message = f"its snapshot is a point (a checkpoint without data) at {newest.last_log_id}, and the state machine with the data is missing"
+        raise StorageError(message, path=str(retired), hint="put sm/ back into the retired directory")
+    if purged.index > newest.last_log_id.index:
+        message = f"its log begins after entry {purged.index}, and the snapshot of the earlier entries is missing"
+        raise StorageError(message, path=str(retired), hint="put the snapshots back into the retired directory")
 
 
 def _readable_ends(path: Path, files: Files) -> Iterator[LogId]:
@@ -353,8 +360,10 @@ def _readable_ends(path: Path, files: Files) -> Iterator[LogId]:
 
 def _last_retired(path: Path, stored: Generations, files: Files) -> str:
     """Return the directory that may be restored; "" if there is none."""
-    names = (name for name in files.names(path) if files.is_directory(path / name))
-    return next((name for name in names if stored.retired and read_generation(path / name, files) == stored.retired), "")
+    for name in files.names(path):
+        if files.is_directory(path / name) and stored.retired and read_generation(path / name, files) == stored.retired:
+            return name
+    return ""
 
 
 def _end_of_log(path: Path, files: Files) -> str:

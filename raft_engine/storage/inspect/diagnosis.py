@@ -13,7 +13,7 @@ from __future__ import annotations
 import enum
 from pathlib import Path
 from shlex import quote
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raft_engine.common.deployment import SAVED_KEYS, command_line, here
 from raft_engine.common.service_layout import SERVICE
@@ -65,7 +65,10 @@ _BY_PART: Final = {
 
 def problem_of(error: StorageError, part: Part, kind: Kind | None = None) -> Report:
     """Return the report of a `StorageError`."""
-    kind = Kind.NEWER_FORMAT if isinstance(error, NewerFormat) else kind or _BY_PART[part]
+    if isinstance(error, NewerFormat):
+        kind = Kind.NEWER_FORMAT
+    elif kind is None:
+        kind = _BY_PART[part]
     return {
         "part": part.value,
         "kind": kind.value,
@@ -83,6 +86,42 @@ def unreadable(error: OSError, part: Part, path: Path) -> Report:
     return problem_of(problem, part, None if isinstance(error, FileNotFoundError) else Kind.UNREADABLE)
 
 
+class _Commands(NamedTuple):
+    """The commands for a data directory that depend on whether the node is a service.
+
+    Attributes:
+        saved_keys: The file to which the intact keys are saved.
+    """
+
+    move_away: str
+    move_state_machine: str
+    start: str
+    start_stopped: str
+    saved_keys: str
+
+
+def _commands_for(directory: Path) -> _Commands:
+    if not here().is_service:
+        place = quote(str(directory))
+        return _Commands(
+            move_away=f"mv {place} {place}.lost",
+            move_state_machine=f"mv {place}/sm {place}/sm.bad",
+            start=command_line("raft-engine serve --config node.toml"),
+            start_stopped=command_line(SERVE_STOPPED),
+            saved_keys="FILE",
+        )
+    # The directory of a service may be a link or a mount point, and its unit stays up on damage.
+    place = quote(str(directory.resolve()))
+    move_content = f"systemctl stop {SERVICE} && mkdir -m 700 {place}.lost && mv {place}/* {place}.lost"
+    return _Commands(
+        move_away=f"sudo sh -c {quote(move_content)}",
+        move_state_machine=f"sudo mv {place}/sm {place}/sm.bad",
+        start=f"sudo systemctl start {SERVICE}",
+        start_stopped=f"sudo systemctl start {SERVICE}",
+        saved_keys=SAVED_KEYS,
+    )
+
+
 def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, membership: Membership | None) -> list[str]:
     """Return the steps that solve all these problems, in order, as commands where possible.
 
@@ -92,20 +131,7 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     kinds = {Kind(problem["kind"]) for problem in problems}
     parts = {problem["part"] for problem in problems}
     node = str(node_id) if node_id is not None else "NODE"
-    place = quote(str(directory))
-    file = "FILE"
-    sudo = ""
-    move_away = f"mv {place} {place}.lost"
-    start = command_line("raft-engine serve --config node.toml")
-    start_stopped = command_line(SERVE_STOPPED)
-    if here().is_service:  # its directory may be a link or a mount point, and its unit stays up on damage
-        place = quote(str(directory.resolve()))
-        file = SAVED_KEYS
-        sudo = "sudo "
-        move_away = "sudo sh -c " + quote(
-            f"systemctl stop {SERVICE} && mkdir -m 700 {place}.lost && mv {place}/* {place}.lost"
-        )
-        start = start_stopped = f"sudo systemctl start {SERVICE}"
+    commands = _commands_for(directory)
     if Kind.UNREADABLE in kinds:
         return [
             "find the cause first: check the mounts, the owner and mode of the files, and the kernel log (dmesg)",
@@ -115,21 +141,20 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
         return ["install the version that wrote this directory, or a later one"]
     if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE.value}:
         return [
-            f"stop the node, then: {sudo}mv {place}/sm {place}/sm.bad",
+            f"stop the node, then: {commands.move_state_machine}",
             "start it: the state machine is rebuilt from the full snapshot and the log",
         ]
-    restore = [
-        f"save the intact keys: {command_line('raft-engine backup', directory, file, '--skip-damaged')}",
-        f"then restore that or an earlier backup: {command_line('raft-engine new-cluster --config node.toml --from', file)}",
-    ]
-    voters = () if membership is None or membership.allows_rejoin else membership.voter_ids()
-    if voters and (node_id is None or node_id in voters):
+    backup = command_line("raft-engine backup", directory, commands.saved_keys, "--skip-damaged")
+    new_cluster = command_line("raft-engine new-cluster --config node.toml --from", commands.saved_keys)
+    save_keys = f"save the intact keys: {backup}"
+    restore_keys = f"then restore that or an earlier backup: {new_cluster}"
+    if membership is not None and _cannot_rejoin(node_id, membership):
         if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT.value}:
             return [
                 f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"
             ]
-        if len(voters) == 1:
-            return ["this node is the only voter, so no other voter has its data:", *restore]
+        if len(membership.voter_ids()) == 1:
+            return ["this node is the only voter, so no other voter has its data:", save_keys, restore_keys]
         return [
             "the other voter has no quorum alone, so it cannot rebuild this node:",
             "stop both nodes, then follow docs/disaster.md: raftctl recover plan",
@@ -137,15 +162,25 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     if Kind.LOST_VOTE in kinds:
         return [
             "the vote is lost, so the node has to return with an empty directory:",
-            f"{move_away}, and keep that until the cluster is healthy again",
-            f"start the node with an empty directory: {start}",
+            f"{commands.move_away}, and keep that until the cluster is healthy again",
+            f"start the node with an empty directory: {commands.start}",
             f"raftctl rejoin-node {node}",
         ]
-    if Kind.LOST_ENTRIES in kinds:
-        return [
-            "the vote is intact, and the node gets the rest from the other nodes:",
-            f"start the process with its engine stopped: {start_stopped}",
-            f"raftctl rejoin-node {node}",
-            *([f"if no other node has the data, {restore[0]}", restore[1]] if Part.STATE_MACHINE.value in parts else []),
-        ]
-    return [f"with the node running: raftctl rejoin-node {node}"]
+    if Kind.LOST_ENTRIES not in kinds:
+        return [f"with the node running: raftctl rejoin-node {node}"]
+    steps = [
+        "the vote is intact, and the node gets the rest from the other nodes:",
+        f"start the process with its engine stopped: {commands.start_stopped}",
+        f"raftctl rejoin-node {node}",
+    ]
+    if Part.STATE_MACHINE.value in parts:
+        steps += [f"if no other node has the data, {save_keys}", restore_keys]
+    return steps
+
+
+def _cannot_rejoin(node_id: NodeId | None, membership: Membership) -> bool:
+    """Return whether the node is, or may be, one of so few voters that the others cannot rebuild it."""
+    voters = membership.voter_ids()
+    if not voters or membership.allows_rejoin:
+        return False
+    return node_id is None or node_id in voters

@@ -55,6 +55,7 @@ from raft_engine.storage.interface import LogState
 from raft_engine.storage.log.checks import (
     MARKS_NAME,
     SEGMENT_SUFFIX,
+    Marks,
     check_purge_mark,
     check_segment_names,
     load_segment,
@@ -120,7 +121,8 @@ def data_directories_near(path: Path) -> list[Path]:
     if is_data_directory(path.parent):
         return [path.parent]
     below = chain(path.glob("*/"), path.glob("*/*/"))
-    return sorted(islice((found for found in islice(below, _LOOKED_AT_MAX) if is_data_directory(found)), _NEAR_MAX))
+    found = filter(is_data_directory, islice(below, _LOOKED_AT_MAX))
+    return sorted(islice(found, _NEAR_MAX))
 
 
 def bytes_to_verify(path: Path) -> int:
@@ -147,13 +149,13 @@ def describe(
     report["log"] = inspection.stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
     report["snapshots"] = inspection.stable(Part.SNAPSHOT, path / SNAPSHOT_DIRECTORY, inspection.snapshots)
     report["state_machine"], problems = state_machine
-    if not inspection.state_machine(report["state_machine"], problems):
-        for snapshot in report["snapshots"] or ():
-            snapshot["is_whole"] &= not snapshot["is_point"]
-    is_store = report["state_machine"] is not None
-    report["unverified"] = (
-        [] if is_store else [f"{STATE_MACHINE_DIRECTORY}/{name}" for name in inspection.application_files()]
-    )
+    has_data = inspection.state_machine(report["state_machine"], problems)
+    for snapshot in report["snapshots"] or ():
+        if snapshot["is_point"] and not has_data:
+            snapshot["is_whole"] = False
+    report["unverified"] = []
+    if report["state_machine"] is None:
+        report["unverified"] = [f"{STATE_MACHINE_DIRECTORY}/{name}" for name in inspection.application_files()]
     report["served_class"] = inspection.served_class()
     report["retired"] = inspection.retired()
     report["contact"] = inspection.contact()
@@ -183,6 +185,15 @@ class _Sealed(NamedTuple):
     content_crc: int
 
 
+class _ReadSegments(NamedTuple):
+    """What the segments of a log hold, as far as they can be read. `last` is the last readable entry."""
+
+    reports: list[Report]
+    outline: Outline
+    last: LogId
+    is_complete: bool
+
+
 class _Inspection:
     """One inspection of a directory. `problems` collects errors, and `notes` collects other facts
     worth knowing.
@@ -206,13 +217,16 @@ class _Inspection:
         """Return the result of `look`, or None if the part is unreadable. Call `look` again if the
         files changed meanwhile.
         """
-        known = len(self.problems), len(self.notes)
+        problem_count = len(self.problems)
+        note_count = len(self.notes)
         result = None
         for _ in range(ATTEMPTS_MAX):
-            del self.problems[known[0] :], self.notes[known[1] :]
+            del self.problems[problem_count:]
+            del self.notes[note_count:]
             before = fingerprint(path)
             result = self._inspect(part, path, look)
-            if (len(self.problems), len(self.notes)) == known or fingerprint(path) == before:
+            is_clean = len(self.problems) == problem_count and len(self.notes) == note_count
+            if is_clean or fingerprint(path) == before:
                 break
         return result
 
@@ -304,31 +318,9 @@ class _Inspection:
         found = segment_paths(directory, self._files)
         paths = [found[first] for first in sorted(found) if first <= marks.newest]
         self._inspect(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
-        outline = Outline(LogIndex(0))
-        last = marks.purged
-        segments = list[Report]()
-        sealed: _Sealed | None = None
         self._log = None
-        for path in paths:
-            data = self._files.read_whole(path)
-            previous = last if segments else None
-            load = partial(load_segment, data, path, previous, marks, is_newest=path is paths[-1])
-            loaded = self._inspect(Part.LOG, path, load)
-            self._progress(len(data), path.name)
-            is_sound = loaded is not None
-            if loaded is None and self.problems[-1]["record"] is not None:
-                loaded = salvaged(data, path)
-            if loaded is not None:
-                header, scan = loaded
-                last = scan.last
-                outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
-                segments.append(self._segment(path, header.first_index, scan, len(data), is_sound=is_sound))
-                if sealed is not None:
-                    segments[-2]["index"] = self._index(sealed, header)
-                sealed = _Sealed(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
-            if not is_sound:
-                break
-        else:
+        segments, outline, last, is_complete = self._segments(paths, marks)
+        if is_complete:
             self._inspect(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
             self._log = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
         outline.forget_upto(marks.purged.index)
@@ -348,6 +340,33 @@ class _Inspection:
             "segments": segments,
         }
 
+    def _segments(self, paths: list[Path], marks: Marks) -> _ReadSegments:
+        """Read the segments in order, up to the first damaged record."""
+        outline = Outline(LogIndex(0))
+        last = marks.purged
+        reports: list[Report] = []
+        sealed: _Sealed | None = None
+        for path in paths:
+            data = self._files.read_whole(path)
+            previous = last if reports else None
+            load = partial(load_segment, data, path, previous, marks, is_newest=path is paths[-1])
+            loaded = self._inspect(Part.LOG, path, load)
+            self._progress(len(data), path.name)
+            is_sound = loaded is not None
+            if loaded is None and self.problems[-1]["record"] is not None:
+                loaded = salvaged(data, path)
+            if loaded is not None:
+                header, scan = loaded
+                last = scan.last
+                outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
+                reports.append(self._segment(path, header.first_index, scan, len(data), is_sound=is_sound))
+                if sealed is not None:
+                    reports[-2]["index"] = self._index(sealed, header)
+                sealed = _Sealed(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
+            if not is_sound:
+                return _ReadSegments(reports, outline, last, is_complete=False)
+        return _ReadSegments(reports, outline, last, is_complete=True)
+
     def _check_belongs_to_vote(self, directory: Path) -> None:
         """Check the vote first, because a wrong vote makes an intact log look foreign."""
         known = len(self.problems)
@@ -362,11 +381,8 @@ class _Inspection:
         self._note_strays(directory, lambda name: name.endswith((SNAPSHOT_SUFFIX, RECEIVED_SUFFIX)))
         self._newest = None
         paths = sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
-        reports = [
-            report
-            for path in paths
-            if (report := self._inspect(Part.SNAPSHOT, path, partial(self._snapshot, path))) is not None
-        ]
+        inspected = [self._inspect(Part.SNAPSHOT, path, partial(self._snapshot, path)) for path in paths]
+        reports = [report for report in inspected if report is not None]
         purged = self._log.purged if self._log is not None else BEFORE_LOG
         covered = self._newest.last_log_id.index if self._newest is not None else 0
         if self._log is None or purged.index <= covered:
@@ -401,7 +417,8 @@ class _Inspection:
         # The files of an application cannot be read, and a running node may have advanced since the
         # report.
         is_known = report is not None or not self.application_files()
-        if point is not None and has_data and is_known and applied < point and holder_of(self._path) is None:
+        is_comparable = has_data and is_known
+        if point is not None and is_comparable and applied < point and holder_of(self._path) is None:
             self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
             has_data = False
         self._check_continued(applied)
@@ -436,11 +453,13 @@ class _Inspection:
         """Return whether the log and the snapshot name members, but never the node of the identity."""
         identity = self.found_identity
         known = self._memberships()
-        me = identity and PeerId(identity.node_id, identity.incarnation)
+        me = None if identity is None else PeerId(identity.node_id, identity.incarnation)
         return bool(known) and all(me not in stored.membership.members() for stored in known)
 
     def _memberships(self) -> list[StoredMembership]:
-        return [*self._logged, *([self._newest.membership] if self._newest else ())]
+        if self._newest is None:
+            return list(self._logged)
+        return [*self._logged, self._newest.membership]
 
     def membership(self) -> Membership | None:
         """Return the newest membership in the log and the snapshots, if any can be read."""

@@ -149,8 +149,10 @@ def load_segment(
     header = decode_segment_header(data, str(path))
     check_owner(header, path, marks)
     check_segment_header(header, path, last)
-    upto, durable = (marks.truncate_after, marks.durable) if is_newest else (None, 0)
-    scan = scan_segment(data, header, str(path), upto, durable)
+    if is_newest:
+        scan = scan_segment(data, header, str(path), upto=marks.truncate_after, durable_upto=marks.durable)
+    else:
+        scan = scan_segment(data, header, str(path))
     problem = scan.problem
     is_short = is_newest and scan.last.index < marks.durable
     if is_short and problem is None:

@@ -162,23 +162,25 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     offset = SEGMENT_HEADER_BYTES
     index = int(header.first_index)
     data_end = scan.data_end
-    believed_until = offset if is_reused else data_end
-    written = offset
-    batch = 0
-    run = (-1, -1)
+    believed_until = offset if is_reused else data_end  # a record before this offset is not from an earlier use
+    written = offset  # the end of the last batch that a seal announces
+    batch = 0  # the size of the announced batch, until its first record is read
+    run = (-1, -1)  # the term and the leader of the last record
     term_min = header.previous.term
     last_index = index + len(data) if upto is None else upto
     last_header_at = len(data) - HEADER_BYTES
     view = memoryview(data)
     unpack = HEADER.unpack_from
     crc32 = zlib.crc32
-    note = scan.offsets.append
+    add_offset = scan.offsets.append
     seal_mark = seals.mark
     reason = ""
     while offset < data_end and index <= last_index:
-        length, crc, version, kind, _reserved, term, node_id, found = (
-            unpack(data, offset) if offset <= last_header_at else (seal_mark, 0, 0, 0, 0, 0, 0, 0)
-        )
+        if offset <= last_header_at:
+            length, crc, version, kind, _reserved, term, node_id, found = unpack(data, offset)
+        else:
+            length = seal_mark  # only a seal fits into the rest of the file
+            crc = version = kind = term = node_id = found = 0
         if length == seal_mark:
             seal = seals.at(data, offset)
             if seal is not None:
@@ -227,7 +229,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
             run = (term, node_id)
             term_min = term
             scan.runs.append(LogRun(LogIndex(index), Term(term), NodeId(node_id)))
-        note(offset)
+        add_offset(offset)
         batch = 0
         offset += length
         index += 1

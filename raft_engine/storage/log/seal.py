@@ -66,8 +66,8 @@ class Seals:
     def __init__(self, salt: int, *, covers_batches: bool) -> None:
         self.covers_batches = covers_batches
         self.size = BATCH_SEAL_BYTES if covers_batches else SEAL_BYTES
-        self.mark = LEAST_MARK | salt & ~LEAST_MARK & 0xFFFFFFFF if covers_batches else PLAIN_MARK
         self._salt = salt & 0xFFFFFFFF  # the high bits name the log; Python 3.15 warns if a CRC starts with them
+        self.mark = (LEAST_MARK | self._salt) if covers_batches else PLAIN_MARK
 
     def encode(self, offset: int, durable: int, batch_bytes: int = 0, checksums: bytes = b"") -> bytes:
         """Return the seal for position `offset`, which states that bytes before `durable` were

@@ -375,7 +375,8 @@ class SegmentLog:
         """
         active = self._segments[-1]
         quarter = active.size // _SPARE_WHEN_FILLED
-        if active.end <= (due := active.size - quarter if self._spare.is_dropped else quarter):
+        due = active.size - quarter if self._spare.is_dropped else quarter
+        if active.end <= due:
             return due
         if self._prepare_ahead:
             self._spare.prepare()
@@ -448,7 +449,8 @@ class SegmentLog:
             path = self._segment_path(header.first_index)
             descriptor = self._spare.take(path, encode_segment_header(header))
         segment = Segment(path, header, self._files.size(descriptor))
-        segment.descriptor, segment.durable = descriptor, segment.end
+        segment.descriptor = descriptor
+        segment.durable = segment.end
         self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
         if active is not None:
             self._seal(active, header)
@@ -609,9 +611,11 @@ class SegmentLog:
             check_owner(header, path, marks)
         self._remove_leftovers(found, paths)  # not earlier, because the marks of another log would name other leftovers
         self._last = marks.purged
-        left = [self._verified_bytes - size for size in accumulate(size for _, size in reversed(heads[:-1]))][::-1]
-        for path, head, (following, _), bytes_left in zip(paths, heads, heads[1:], left, strict=False):
-            self._load_sealed(path, *head, following, is_verified=bytes_left >= 0)
+        # The newest full segments are verified, as many as fit into the budget.
+        remaining_bytes = sum(size for _, size in heads[:-1])
+        for path, (header, size), (following, _) in zip(paths, heads, heads[1:], strict=False):
+            self._load_sealed(path, header, size, following, is_verified=remaining_bytes <= self._verified_bytes)
+            remaining_bytes -= size
         if paths:
             self._load_newest(paths[-1])
         check_purge_mark(marks, self._last, self._outline.runs, self.directory)

@@ -53,7 +53,9 @@ class Segment:
     def scanned(cls, path: Path, size: int, header: SegmentHeader, scan: Scan) -> Segment:
         """Return a segment with the records found in its file."""
         segment = cls(path, header, size)
-        segment.offsets, segment.count, segment.end = scan.offsets, len(scan.offsets), scan.end
+        segment.offsets = scan.offsets
+        segment.count = len(scan.offsets)
+        segment.end = scan.end
         segment.outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
         return segment
 
