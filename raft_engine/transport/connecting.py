@@ -64,12 +64,15 @@ async def connect(
 
 async def _open(make: Callable[[], P], address: str) -> P:
     """Connect to the first IP address of a host that accepts. asyncio would resolve a name in the default executor."""
-    loop, (host, port) = asyncio.get_running_loop(), split_address(address)
+    loop = asyncio.get_running_loop()
+    host, port = split_address(address)
     *first, last = await _resolve(host)
     for one in first:
         with suppress(OSError):
-            return (await loop.create_connection(make, one, port))[1]
-    return (await loop.create_connection(make, last, port))[1]
+            _, protocol = await loop.create_connection(make, one, port)
+            return protocol
+    _, protocol = await loop.create_connection(make, last, port)
+    return protocol
 
 
 async def _resolve(host: str) -> list[str]:
@@ -149,11 +152,13 @@ async def _explained(
     if not has_answered:
         return NoTlsError(f"{address} closed the connection at the first byte of TLS; it may not have TLS enabled")
     why = note(explain(error, address, own=loaded.own))
-    return (NoTlsError if why.reason == "plaintext" else TransportError)(_text(why))
+    if why.reason == "plaintext":
+        return NoTlsError(_text(why))
+    return TransportError(_text(why))
 
 
 def _text(why: Explanation) -> str:
-    return f"{why.detail}{'; ' * bool(why.hint)}{why.hint}"
+    return f"{why.detail}; {why.hint}" if why.hint else why.detail
 
 
 class _SeenError(Exception):

@@ -222,7 +222,8 @@ class Connection(asyncio.Protocol):
         on_lost = self.on_lost
         # These callbacks may refer to this object, and would keep it in memory.
         self.on_frame = self.on_lost = self.on_open = _ignore
-        on_lost(self._reason or (str(exc) if exc else "the other side closed the connection"))
+        cause = str(exc) if exc else "the other side closed the connection"
+        on_lost(self._reason or cause)
 
 
 def _ignore(*_reported: object) -> None:
@@ -257,6 +258,7 @@ def split_address(address: str) -> tuple[str, int]:
     """
     host, colon, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
-    if not (colon and host and port.isascii() and port.isdigit() and int(port) < 1 << 16):
+    is_port = port.isascii() and port.isdigit() and int(port) <= 65535
+    if not (colon and host and is_port):
         raise TransportError(f"{address!r} is not an address; write host:port")
     return host, int(port)

@@ -212,7 +212,8 @@ class Link:
         """
         loaded = self.identity.tls.loaded
         try:
-            return await (await self._dial(in_plaintext_too=self.uses_tls)).settled
+            dialed = await self._dial(in_plaintext_too=self.uses_tls)
+            return await dialed.settled
         except NoTlsError as error:
             if loaded is None or loaded.settings.mode != "allow":
                 return str(error)
@@ -248,15 +249,23 @@ class Link:
         """
         reply = decode_reply(frame)
         if isinstance(reply, Refused):
-            self._is_other_peer = not reply.is_unverified
-            if reply.is_stale:
-                self.identity.boots.refused(self.peer, reply.reason)
-            if reply.is_displaced:
-                self.identity.boots.displaced_by[self.peer] = reply.reason
-            self.succession.refused(self.peer, reply)
+            self._note_refusal(reply)
             raise TransportError(f"{self.address} refused: {reply.reason}")
         if not isinstance(reply, Welcome):
             raise TransportError(f"{self.address} answered with an unexpected handshake message")
+        self._check_is_peer(reply)
+        self._establish(connection, reply)
+
+    def _note_refusal(self, reply: Refused) -> None:
+        self._is_other_peer = not reply.is_unverified
+        if reply.is_stale:
+            self.identity.boots.refused(self.peer, reply.reason)
+        if reply.is_displaced:
+            self.identity.boots.displaced_by[self.peer] = reply.reason
+        self.succession.refused(self.peer, reply)
+
+    def _check_is_peer(self, reply: Welcome) -> None:
+        """Raise `TransportError` unless the wanted incarnation answers, from its newest data directory."""
         foreign = self.identity.why_foreign(reply)
         if not foreign and reply.node_id != self.peer.node_id:
             foreign = f"it is node {reply.node_id}, not node {self.peer.node_id}; check the addresses in the membership"
@@ -270,6 +279,9 @@ class Link:
         stale = self.identity.boots.why_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
         if stale:
             self._refuse_stale(stale)
+
+    def _establish(self, connection: Connection, reply: Welcome) -> None:
+        """Send over this connection from now on, and retire its predecessor."""
         self._stale_count = 0
         self.identity.boots.accepted(self.peer)
         self.succession.accepted(reply)

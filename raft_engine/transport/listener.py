@@ -114,8 +114,12 @@ class Listener:
         outdated boot must not count.
         """
         found = self._by_peer.get(peer)
-        if found and self._starts.get(found[0], ())[:1] not in {(), (start,)}:
-            found[0].abort(f"node {peer.node_id} was restarted")
+        if found is None:
+            return
+        connection, _ = found
+        starts = self._starts.get(connection, ())
+        if starts and starts[0] != start:
+            connection.abort(f"node {peer.node_id} was restarted")
 
     def drop_distrusted(self) -> None:
         """Close the connections that the present TLS settings would not allow."""
@@ -276,12 +280,7 @@ class Listener:
         if self.on_hello is not None:
             self.on_hello(peer, hello.cluster_id)
         self.succession.accepted(hello)
-        older = self._by_peer.pop(peer, None)
-        if older and (connection.certificate or older[0].certificate) and self._starts.get(older[0]) == hello.boots:
-            # The peer has replaced the connection, and its last messages may still be on their way.
-            asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older[0].abort, "the peer opened a newer connection")
-        elif older:
-            older[0].abort("the peer opened a newer connection")
+        self._close_predecessor(connection, hello, peer)
         self._by_peer[peer] = (connection, FrameWriter(me, peer))
         self._starts[connection] = hello.boots
         receive = functools.partial(self.reporter.frame_received, FrameReader(peer, me), peer)
@@ -294,6 +293,19 @@ class Listener:
         connection.frames_from_now_on(receive, FRAME_BYTES_MAX)
         connection.carries_appends = True
         connection.send(encode_handshake(self.identity.welcome()))
+
+    def _close_predecessor(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
+        """Close the earlier connection of a peer that has opened `connection`, if there is one."""
+        if peer not in self._by_peer:
+            return
+        older, _ = self._by_peer.pop(peer)
+        reason = "the peer opened a newer connection"
+        uses_tls = connection.certificate or older.certificate
+        if uses_tls and self._starts.get(older) == hello.boots:
+            # The peer has replaced the connection, and its last messages may still be on their way.
+            asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older.abort, reason)
+        else:
+            older.abort(reason)
 
     def _on_forward(self, connection: Connection, hello: ForwardHello) -> None:
         if self.forwarded is None:

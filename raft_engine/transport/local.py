@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import permutations, product
 
 import msgspec
 
@@ -46,7 +47,8 @@ class LocalNetwork:
     def partition(self, *groups: Iterable[NodeId]) -> None:
         """Cut both directions between all `groups` of nodes."""
         sides = [set(group) for group in groups]
-        self._cuts |= {(a, b) for side in sides for other in sides if side is not other for a in side for b in other}
+        for senders, receivers in permutations(sides, 2):
+            self._cuts.update(product(senders, receivers))
 
     def heal(self, sender: NodeId | None = None, receiver: NodeId | None = None) -> None:
         """Restore cut links; without arguments, all of them.
@@ -55,9 +57,7 @@ class LocalNetwork:
             sender: Restore only links from this node.
             receiver: Restore only links to this node.
         """
-        self._cuts = {
-            (a, b) for a, b in self._cuts if (sender is not None and a != sender) or (receiver is not None and b != receiver)
-        }
+        self._cuts -= {(a, b) for a, b in self._cuts if sender in {None, a} and receiver in {None, b}}
         self.redial()
 
     def is_cut(self, sender: NodeId, receiver: NodeId) -> bool:
@@ -148,15 +148,16 @@ class LocalTransport:
     def send(self, target: PeerId, message: Message) -> None:
         """Send a request to a connected peer, or an answer to any running peer."""
         there = self._network.find(target) if isinstance(message, RESPONSES) else self._reached.get(target)
-        if (
-            there is None
-            or there.me != target
-            or self._network.is_cut(self.me.node_id, target.node_id)
-            or (self._network.drop is not None and self._network.drop(self.me, target, message))
-        ):
+        if there is None or there.me != target or self._is_lost(target, message):
             self.dropped_count += 1
             return
         asyncio.get_running_loop().call_soon(there.deliver, self.me, message)
+
+    def _is_lost(self, target: PeerId, message: Message) -> bool:
+        network = self._network
+        if network.is_cut(self.me.node_id, target.node_id):
+            return True
+        return network.drop is not None and network.drop(self.me, target, message)
 
     def send_append(self, target: PeerId, request: AppendRequest, entries: Sequence[Entry]) -> None:
         """Send `request` with `entries`."""

@@ -147,9 +147,11 @@ class Boots:
                 return why
         if not learn:
             return ""
-        now = (last or NEVER_STARTED) if is_unconfirmed and last != newest else None
-        if (known, took_part) != (newest, now):
-            self._remember(peer, newest, now)
+        last_to_take_part = None  # None if that is the newest boot
+        if is_unconfirmed and last != newest:
+            last_to_take_part = last or NEVER_STARTED
+        if known != newest or took_part != last_to_take_part:
+            self._remember(peer, newest, last_to_take_part)
         if known != newest:
             self.on_learned(peer, newest)
         return ""

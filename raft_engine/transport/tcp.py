@@ -95,18 +95,18 @@ class TcpTransport:
         self._log = LogOnce()
         self._reporter = Reporter(None, self._log)
         self._listener = Listener(
-            self._identity,
-            bootstrap,
-            self._reporter,
-            self._log,
-            queue_bytes_max,
-            on_hello,
-            self._address_of,
-            lambda: bool(self._links),
-            self._succession,
-            forwarded,
-            status,
-            status_only,
+            identity=self._identity,
+            bootstrap=bootstrap,
+            reporter=self._reporter,
+            warnings=self._log,
+            queue_bytes_max=queue_bytes_max,
+            on_hello=on_hello,
+            address_of=self._address_of,
+            knows_members=lambda: bool(self._links),
+            succession=self._succession,
+            forwarded=forwarded,
+            status=status,
+            status_only=status_only,
         )
         self._links: dict[PeerId, tuple[Link, asyncio.Task[None]]] = {}
         self._first_addresses: dict[PeerId, str] = {}
@@ -201,8 +201,9 @@ class TcpTransport:
         if found is None:
             self.dropped_count += 1
             return
+        connection, writer = found
         try:
-            self._queue(found[0], found[1].encode(message))
+            self._queue(connection, writer.encode(message))
         except TransportError as error:
             self._drop(target, error)
 
@@ -211,24 +212,29 @@ class TcpTransport:
         once, so that the target can work while the next request is prepared.
         """
         found = self._links.get(target)
-        if found is None or (connection := found[0].connection) is None:
+        link = None if found is None else found[0]
+        if link is None or link.connection is None:
             self.dropped_count += 1
             return
         try:
-            if not connection.send_now(found[0].writer.encode_append(request, entries)):
+            if not link.connection.send_now(link.writer.encode_append(request, entries)):
                 self.dropped_count += 1
         except TransportError as error:
             self._drop(target, error)
 
     def _outgoing(self, target: PeerId) -> tuple[Connection, FrameWriter] | None:
         found = self._links.get(target)
-        return (found[0].connection, found[0].writer) if found and found[0].connection else None
+        if found is None:
+            return None
+        link, _ = found
+        return None if link.connection is None else (link.connection, link.writer)
 
     def _queue(self, connection: Connection, frame: bytes) -> None:
         """Send the first frame since the last `flush` at once, because it is usually the only one.
         Later frames share a system call.
         """
-        if connection.send(frame) if connection in self._unsent else connection.send_now(frame):
+        is_queued = connection.send(frame) if connection in self._unsent else connection.send_now(frame)
+        if is_queued:
             self._unsent.add(connection)
         else:
             self.dropped_count += 1

@@ -78,7 +78,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         describe: Callable[[Exception], Exception] = lambda error: error,
     ) -> None:
         super().__init__()
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server, server_hostname=host)
         self._context = context
         self._make = make
@@ -235,7 +236,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self._lingering is not None:
             self._lingering.cancel()
         if self._protocol is not None:
-            protocol, self._protocol = self._protocol, None  # breaks a reference cycle
+            protocol = self._protocol
+            self._protocol = None  # breaks a reference cycle
             protocol.connection_lost(self._error or exc)
             return
         self._fail(exc or ConnectionResetError("the connection was closed during the TLS handshake"))

@@ -254,4 +254,5 @@ class _Arrival(asyncio.Protocol):
     def _open(self) -> asyncio.Protocol:
         """Return the protocol. The time that the client has used counts for its handshake, too."""
         self._timer.cancel()
-        return self._port.open(self, asyncio.get_running_loop().time() - (self._port.opening_s - self._left_s))
+        used_s = self._port.opening_s - self._left_s
+        return self._port.open(self, begun=asyncio.get_running_loop().time() - used_s)
