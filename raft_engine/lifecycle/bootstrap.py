@@ -172,8 +172,10 @@ async def initialise(
         raise NotAllowed(f"{names(elsewhere)} already in a started cluster")
     if silent := _refusals(replies):
         raise InitializeError("member_unreachable", _each(silent), "start the node or correct its raft address")
-    if all(reply.state is BootstrapState.BLANK for reply in known.values()) and (where := await in_thread(data_elsewhere)):
-        raise NotAllowed(where, ELSEWHERE_HINT)
+    if all(reply.state is BootstrapState.BLANK for reply in known.values()):
+        where = await in_thread(data_elsewhere)
+        if where:
+            raise NotAllowed(where, ELSEWHERE_HINT)
     cluster_id, membership = _decide(known, members)
     await _prepare_all(cluster, cluster_id, membership, known, ask)
     await _start_all(cluster, cluster_id, me, membership, ask)
@@ -280,9 +282,9 @@ async def _prepare_all(
         if before[node_id].state is BootstrapState.BLANK and node_id not in refusals
     }
     await _ask_all(were_blank, BootstrapAbort(cluster, cluster_id), ask)
-    unreachable = any(isinstance(replies[node_id], TransportError) for node_id in refusals)
-    code = "member_unreachable" if unreachable else "prepared_for_another"
-    raise InitializeError(code, _each(refusals), "fix that, then repeat init" if unreachable else ABORT_HINT)
+    if any(isinstance(replies[node_id], TransportError) for node_id in refusals):
+        raise InitializeError("member_unreachable", _each(refusals), "fix that, then repeat init")
+    raise InitializeError("prepared_for_another", _each(refusals), ABORT_HINT)
 
 
 async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Membership, ask: Ask) -> None:

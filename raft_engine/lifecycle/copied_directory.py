@@ -98,8 +98,9 @@ class CopiedDirectory:
                 run_here("then", "raft-engine new-cluster --config node.toml --join", identity.superseded_by),
             )
             return [Alarm("superseded", identity.fenced, hint, node_id)]
-        refusals = [why for _, why in sorted(self._boots.refused_by.items())] or [identity.fenced]
-        if refusals[0]:
+        refused_by = self._boots.refused_by
+        why_older = refused_by[min(refused_by)] if refused_by else identity.fenced
+        if why_older:
             hint = Hint(
                 "stop this node and restore the directory that it last ran on",
                 run("if the leader still reports this node as fenced", "raftctl trigger transfer-leader"),
@@ -108,10 +109,11 @@ class CopiedDirectory:
                 run("then", "raftctl rejoin-node", node_id),
                 run("without such a quorum", "raftctl recover plan"),
             )
-            return [Alarm("older_copy", refusals[0], hint, node_id)]
-        displaced = [why for _, why in sorted(self._boots.displaced_by.items())][:1]
-        alarms = [Alarm("displaced", why, DISPLACED_HINT.format(node=node_id), node_id) for why in displaced]
-        if identity.copied is not Copied.NO and self._waits_for and not alarms:
+            return [Alarm("older_copy", why_older, hint, node_id)]
+        displaced_by = self._boots.displaced_by
+        if displaced_by:
+            return [Alarm("displaced", displaced_by[min(displaced_by)], DISPLACED_HINT.format(node=node_id), node_id)]
+        if identity.copied is not Copied.NO and self._waits_for:
             detail = f"node {node_id} is excluded: {self.excluded}; it waits for {self._waits_for}"
             place = ["--config", "node.toml"] if here().is_service else [str(self._data_dir.path)]
             hint = Hint(
@@ -120,8 +122,8 @@ class CopiedDirectory:
                 "(or no voter is named): stop this node",
                 run_here("then", "raft-engine accept-copy", *place),
             )
-            alarms.append(Alarm("copied_directory", detail, hint, node_id))
-        return alarms
+            return [Alarm("copied_directory", detail, hint, node_id)]
+        return []
 
     def contacted(self, peer: PeerId) -> None:
         """Record that a member has connected to this node."""
@@ -205,7 +207,9 @@ class CopiedDirectory:
         addresses = {peer: met[peer] for peer in guides} | _addresses(known)
         answers: dict[PeerId, Recollection] = {}
         asked: set[PeerId] = set()
-        needed = voters_to_ask(self.me, known, {}) | (others_to_tell(self.me, known) if claims is not None else set())
+        needed = voters_to_ask(self.me, known, {})
+        if claims is not None:
+            needed |= others_to_tell(self.me, known)
         while whom := sorted((needed | guides) - asked):
             asked.update(whom)
             replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claims) for peer in whom))

@@ -80,30 +80,35 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
     request = BootstrapQuery(identity.cluster, me)
 
     async def reply_of(node_id: NodeId) -> BootstrapReply | None:
-        with suppress(RaftError, OSError):
-            return await ask(addresses[node_id], request) if node_id in addresses else None
+        if node_id in addresses:
+            with suppress(RaftError, OSError):
+                return await ask(addresses[node_id], request)
         return None
 
-    own = asyncio.create_task(reply_of(me.node_id))
+    asking_own_address = asyncio.create_task(reply_of(me.node_id))
+    configurations = (newest, newest)
     answers: dict[PeerId, Recollection] = {}
     asked: set[PeerId] = set()
-    while whom := voters_to_ask(me, (newest, newest), answers) - asked:
+    while whom := voters_to_ask(me, configurations, answers) - asked:
         asked |= whom
-        for peer, reply in zip(whom, await asyncio.gather(*(reply_of(peer.node_id) for peer in whom)), strict=True):
+        replies = await asyncio.gather(*(reply_of(peer.node_id) for peer in whom))
+        for peer, reply in zip(whom, replies, strict=True):
             if reply is not None and reply.recollection is not None and (reply.node_id, reply.incarnation) == peer:
                 answers[peer] = reply.recollection
         for answer in answers.values():
             addresses |= _addresses(answer.membership)
-    other = await own
-    verdict = (
-        judge(me, HardState(), last, (newest, newest), identity.boots, answers, was_running=True) if identity.boots else None
-    )
+    at_own_address = await asking_own_address
+    is_running = at_own_address is not None and at_own_address.node_id == me.node_id
+    silent = voters_to_ask(me, configurations, answers) - answers.keys()
+    outdated = ""
+    if identity.boots:
+        outdated = judge(me, HardState(), last, configurations, identity.boots, answers, was_running=True).outdated
     return Evidence(
         last=last,
         answers={peer.node_id: answer for peer, answer in answers.items()},
-        silent=tuple(sorted(peer.node_id for peer in voters_to_ask(me, (newest, newest), answers) - answers.keys())),
-        runs_at=addresses[me.node_id] if other is not None and other.node_id == me.node_id else "",
-        outdated=verdict.outdated if verdict is not None else "",
+        silent=tuple(sorted(peer.node_id for peer in silent)),
+        runs_at=addresses[me.node_id] if is_running else "",
+        outdated=outdated,
         beside=tuple(await in_thread(_beside, path, identity)),
         knows_members=not newest.membership.is_empty,
     )
@@ -116,8 +121,12 @@ def _addresses(stored: StoredMembership) -> dict[NodeId, str]:
 def _end_of_log(path: Path, identity: Identity) -> tuple[StoredMembership, LogId]:
     """Return the newest membership and the last entry."""
     snapshot = newest_snapshot(path)
-    newest = snapshot[0].membership if snapshot is not None else StoredMembership(membership=identity.membership)
-    last = snapshot[0].last_log_id if snapshot is not None else BEFORE_LOG
+    newest = StoredMembership(membership=identity.membership)
+    last = BEFORE_LOG
+    if snapshot is not None:
+        meta, _chunks = snapshot
+        newest = meta.membership
+        last = meta.last_log_id
     for entry in entries_in(path):
         newest = max([newest, *memberships_in([entry])], key=lambda stored: stored.log_id)
         last = max(last, entry.log_id)

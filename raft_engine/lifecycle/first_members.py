@@ -136,8 +136,10 @@ class FirstMembers:
             node_id: reply for node_id, reply in zip(members, replies, strict=True) if isinstance(reply, BootstrapReply)
         }
         started = bootstrap.started_without(self.answer(request), known)
-        first = [membership for node_id in started if (membership := known[node_id].membership) is not None]
-        return started, bool(first) and not any(membership.names(self._identity.node_id) for membership in first)
+        reported = [known[node_id].membership for node_id in started]
+        firsts = [membership for membership in reported if membership is not None]
+        is_new = bool(firsts) and not any(membership.names(self._identity.node_id) for membership in firsts)
+        return started, is_new
 
     def data_elsewhere(self, *, is_member: bool = False) -> str:
         return data_elsewhere(self.data_dir.path, self._identity.cluster, self._identity.node_id, is_member=is_member)
@@ -154,10 +156,14 @@ class FirstMembers:
             f"this node is blank and was not admitted: {why}; it does not vote until it is admitted "
             f"(if another process is node {me}, correct the node_id of this one instead)"
         )
-        hint = Hint(run("if it was a member" * is_new, "raftctl rejoin-node", me))
         if is_new:
             address = self.address()
-            hint = Hint(run("", "raftctl member add", f"{me}={address.raft},{address.management}"), hint)
+            hint = Hint(
+                run("", "raftctl member add", f"{me}={address.raft},{address.management}"),
+                run("if it was a member", "raftctl rejoin-node", me),
+            )
+        else:
+            hint = Hint(run("", "raftctl rejoin-node", me))
         self._wait_with(Alarm("not_admitted", detail, hint, me))
 
     def _wait_with(self, alarm: Alarm) -> None:

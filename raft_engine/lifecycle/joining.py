@@ -40,11 +40,8 @@ def members_of(cluster_id: str, directory: Path, identity: Identity | None, tls:
         return None
     asker = PeerId(identity.node_id, identity.incarnation)
     replies = _ask(identity.cluster, asker, sorted(_known_addresses(directory, identity)), tls)
-    found = [
-        reply.recollection.committed_membership
-        for reply in replies
-        if isinstance(reply, BootstrapReply) and reply.cluster_id == cluster_id and reply.recollection is not None
-    ]
+    of_cluster = [reply for reply in replies if isinstance(reply, BootstrapReply) and reply.cluster_id == cluster_id]
+    found = [reply.recollection.committed_membership for reply in of_cluster if reply.recollection is not None]
     return max(found, key=lambda stored: stored.log_id).membership if found else None
 
 
@@ -61,9 +58,13 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
     """
     own = site.address.raft
     addresses = {address.raft for address in members.nodes.values()}
-    addresses = addresses if own in addresses else set()
-    addresses |= set() if identity is None else _known_addresses(site.directory, identity)
-    asker = PeerId(site.node_id, new_incarnation(Files()) if identity is None else identity.incarnation)
+    if own not in addresses:
+        addresses.clear()
+    if identity is None:
+        asker = PeerId(site.node_id, new_incarnation(Files()))
+    else:
+        asker = PeerId(site.node_id, identity.incarnation)
+        addresses |= _known_addresses(site.directory, identity)
     for reply in _ask(site.cluster, asker, sorted(addresses - {own}), tls):
         if isinstance(reply, NoAnswerError):
             continue
@@ -73,7 +74,8 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
                 path=str(site.directory),
                 hint="stop all other nodes and any proxy at their raft addresses, or correct the TLS settings of this node",
             )
-        if (known := reply.recollection) is None or known.copied == "fenced":
+        known = reply.recollection
+        if known is None or known.copied == "fenced":
             continue
         if any(address.raft == own for address in known.membership.membership.nodes.values()):
             raise WouldLose(

@@ -75,7 +75,8 @@ class KindGuard:
             # The first entry of a replicated class shows its kind. An earlier mark would keep the
             # store from a log that the class has received by mistake.
             write_mark(data_dir.path, "" if self._is_unconfirmed and kind is MachineKind.REPLICATED else found)
-        self.announced = kind.mark if kind is MachineKind.KEY_VALUE or (kind.refuses and found != STORE_FORMAT) else ""
+        announces = kind is MachineKind.KEY_VALUE or (kind.refuses and found != STORE_FORMAT)
+        self.announced = kind.mark if announces else ""
 
     def why_refused(self, announced: str) -> str:
         """Return why a peer that reports this kind is refused, or "" if it is accepted."""
@@ -115,17 +116,25 @@ def check_kind(path: Path, kind: MachineKind) -> str:
     if data == APPLICATION:  # even against a mark, as a store that joined by mistake has left one
         found = data
     elif found not in _WORDS:
-        found = (STORE if data == STORE_FORMAT else DATABASE) if _has_database(path) else data
-        if served and not served.startswith("raft_engine.kv."):
-            found = APPLICATION
+        found = _kind_without_mark(path, data, served)
     if found not in kind.refuses:
         return found
     if found == APPLICATION:
-        hint = f"add --state-machine {served or 'MODULE:CLASS (for example, Shared), or open the directory with the application'}"
+        name = served or "MODULE:CLASS (for example, Shared), or open the directory with the application"
+        hint = f"add --state-machine {name}"
     else:
         found = STORE
         hint = "give the application its own directory; to serve the store, leave out --state-machine"
     raise WrongDirectory(f"this directory has the data of {_WORDS[found]}", path=str(path), hint=hint)
+
+
+def _kind_without_mark(path: Path, data_format: str, served_class: str) -> str:
+    """Return the kind that the other files of a data directory suggest."""
+    if served_class and not served_class.startswith("raft_engine.kv."):
+        return APPLICATION
+    if not _has_database(path):
+        return data_format
+    return STORE if data_format == STORE_FORMAT else DATABASE
 
 
 def format_of_data(path: Path) -> str:
@@ -136,10 +145,14 @@ def format_of_data(path: Path) -> str:
     """
     with suppress(StorageError, OSError):
         snapshot = newest_snapshot(path)
-        if snapshot is not None and not snapshot[0].is_point:
-            first = next((chunk for chunk in snapshot[1] if not chunk.startswith(MARK)), b"")
-            return STORE_FORMAT if begins_stream(first) else APPLICATION
-        found = DATABASE if snapshot is not None and _has_database(path) else ""
+        found = ""
+        if snapshot is not None:
+            meta, chunks = snapshot
+            if not meta.is_point:
+                first = next((chunk for chunk in chunks if not chunk.startswith(MARK)), b"")
+                return STORE_FORMAT if begins_stream(first) else APPLICATION
+            if _has_database(path):
+                found = DATABASE
         for entry in entries_in(path):
             if entry.kind == EntryKind.NORMAL:
                 if isinstance(decode_command(entry.data), Command):

@@ -31,11 +31,11 @@ class KnownStarts:
         self._keeping: asyncio.Task[None] | None = None
         known = data_dir.identity.known
         self.boots = Boots(
-            lambda: data_dir.identity.boots,
-            {item.peer: item.boot for item in known},
-            self._keep,
-            {item.peer: item.address for item in known if item.address},
-            {item.peer: item.took_part for item in known if item.took_part is not None},
+            mine=lambda: data_dir.identity.boots,
+            known={item.peer: item.boot for item in known},
+            changed=self._keep,
+            addresses={item.peer: item.address for item in known if item.address},
+            took_part={item.peer: item.took_part for item in known if item.took_part is not None},
         )
 
     async def let_take_part(self, peer: PeerId, start: Boot) -> bool:
@@ -44,9 +44,10 @@ class KnownStarts:
         """
         self.boots.takes_part(peer, start)
         await asyncio.wait([self._keep()])
-        return self.boots.known.get(peer) != start or any(
-            (item.peer, item.boot, item.took_part) == (peer, start, None) for item in self._data_dir.identity.known
-        )
+        if self.boots.known.get(peer) != start:
+            return True
+        stored = self._data_dir.identity.known
+        return any(item.peer == peer and item.boot == start and item.took_part is None for item in stored)
 
     def _keep(self) -> asyncio.Task[None]:
         if self._keeping is None or self._keeping.done():
@@ -56,10 +57,15 @@ class KnownStarts:
     async def _save(self) -> None:
         """Store the known starts, and repeat that until no new starts have arrived during the write."""
         stored: tuple[object, ...] = ()
-        while stored != (now := (self.boots.known, dict(self.boots.addresses), self.boots.took_part)):
-            stored = now
+        while True:
+            known = self.boots.known
+            addresses = dict(self.boots.addresses)
+            took_part = self.boots.took_part
+            if stored == (known, addresses, took_part):
+                return
+            stored = (known, addresses, took_part)
             try:
-                await in_thread(self._data_dir.keep_known_boots, *now)
+                await in_thread(self._data_dir.keep_known_boots, known, addresses, took_part)
             except RaftError as error:
                 logger.warning("the record of the peers' restarts could not be saved: %s", error)
                 return

@@ -146,13 +146,13 @@ class Member:
         self._tasks = Tasks()
         self._restart: asyncio.Task[None] | None = None
         self.first = FirstMembers(
-            self.data_dir,
-            lambda: self.address,
-            self._ask,
-            self._responder.answer,
-            self.init,
-            self._restarted,
-            self._tasks.start,
+            data_dir=self.data_dir,
+            address=lambda: self.address,
+            ask=self._ask,
+            answer=self._responder.answer,
+            init=self.init,
+            restarted=self._restarted,
+            run=self._tasks.start,
         )
         self._starts = KnownStarts(self.data_dir, self._tasks.start)
         self._boots = self._starts.boots
@@ -192,10 +192,12 @@ class Member:
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        alarms = () if self.first.alarm is None or self.bootstrap_state is BootstrapState.STARTED else (self.first.alarm,)
+        waiting = []
         if bootstrap.waits_to_join(self.identity):
-            alarms = (self._not_added(),)
-        return (*alarms, *self._cannot_start, *self._replaced.alarms(), *self._copy.alarms())
+            waiting.append(self._not_added())
+        elif self.first.alarm is not None and self.bootstrap_state is not BootstrapState.STARTED:
+            waiting.append(self.first.alarm)
+        return (*waiting, *self._cannot_start, *self._replaced.alarms(), *self._copy.alarms())
 
     @property
     def directory_alarms(self) -> tuple[Alarm, ...]:
@@ -414,14 +416,19 @@ class Member:
                 await self._stopped.open()
             if not may_pass(error):
                 self._end_retries()
-            if self.last_metrics is not None and (reported := self._report_damage(error)) is not error:
-                raise reported from error  # the process outlives this failure
+            if self.last_metrics is not None:  # the process outlives this failure
+                reported = self._report_damage(error)
+                if reported is not error:
+                    raise reported from error
             raise
 
     def _report_damage(self, error: RaftError) -> RaftError:
         """Raise the alarm `cannot_start` if only a rebuild helps, and return the error with the hint of that alarm."""
         node_id = self.me.node_id
-        if not isinstance(error, Damaged) or (hint := for_stopped_engine(error.hint, node_id, self.data_dir.path)) is None:
+        if not isinstance(error, Damaged):
+            return error
+        hint = for_stopped_engine(error.hint, node_id, self.data_dir.path)
+        if hint is None:
             return error
         detail = f"the engine of node {node_id} cannot start from its files: {error.detail}"
         self._cannot_start = (Alarm("cannot_start", detail, hint, node_id),)
@@ -476,6 +483,10 @@ class Member:
         self._error = None
         self._end_retries()
         self.started(raft)
+        self._start_tasks(raft, moved)
+
+    def _start_tasks(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
+        """Start the work that goes on beside a new engine."""
         self._tasks.start(self._watch(raft))
         self._tasks.start(self._watch_directory(raft))
         self._tasks.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
@@ -495,10 +506,14 @@ class Member:
 
     def _other_voters(self) -> dict[PeerId, str]:
         """Return the raft addresses of the other voters in the newest stored configuration."""
-        newest = self.data_dir.snapshots.newest()
-        log = self.data_dir.log.state()
-        known = [self.identity.membership, *([newest.membership.membership] if newest is not None else [])]
-        membership = [*known, *(stored.membership for stored in log.memberships)][-1]
+        snapshot = self.data_dir.snapshots.newest()
+        logged = self.data_dir.log.state().memberships
+        if logged:
+            membership = logged[-1].membership
+        elif snapshot is not None:
+            membership = snapshot.membership.membership
+        else:
+            membership = self.identity.membership
         return {peer: membership.nodes[peer.node_id].raft for peer in membership.voters() if peer.node_id != self.me.node_id}
 
     def _open_stores(self) -> None:
@@ -645,7 +660,8 @@ class Member:
         """Adopt the id of the cluster whose leader has added this node."""
         with contextlib.suppress(RaftError):
             while self.raft is raft and not self.identity.cluster_id:
-                version, seen = raft.version, raft.metrics()
+                version = raft.version
+                seen = raft.metrics()
                 cluster_id = self._cluster_ids.get(seen.leader) if seen.leader is not None else None
                 if cluster_id and seen.membership.membership.is_member(self.me):
                     async with self._lock:

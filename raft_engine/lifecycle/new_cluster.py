@@ -95,8 +95,8 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
             finish_replacement(path, _FILES)
             identity = load_identity(path, _FILES)
             if identity is not None:
-                is_renamed = joins not in {"", identity.cluster_id} or (joins != "" and not identity.has_promised)
-                check_belongs(identity, path, site.cluster, identity.node_id if is_renamed else site.node_id)
+                may_be_renamed = joins != "" and (joins != identity.cluster_id or not identity.has_promised)
+                check_belongs(identity, path, site.cluster, identity.node_id if may_be_renamed else site.node_id)
             yield Locked(identity, last_replaced(path, identity, _FILES), was_interrupted)
         finally:
             lock.release()
@@ -154,16 +154,13 @@ def begin_with_backup(
             f"set backup_kind = {found.state_machine!r} in the class",
         )
     check(found.membership.membership)
-    ends = [found.last_log_id, _last_entry(site.directory)]
-    term, index = first_numbers(max(end.term for end in ends), max(end.index for end in ends), _FILES.utc_now().timestamp())
-    base = LogId(Term(term), site.node_id, LogIndex(index))
+    base = _base_after([found.last_log_id, _last_entry(site.directory)], site.node_id)
     is_blank = identity is not None and not identity.has_promised
     if identity is None or not is_blank:
         new = Identity(site.cluster, site.node_id, new_incarnation(_FILES))
     else:  # keep the identity, because other nodes may know its starts
         new = msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
-    boots = () if identity is None else tuple(KnownBoot(one.node_id, one.incarnation, one.boot) for one in identity.known)
-    replaced = (ReplacedCluster(found.cluster_id, boots, found.last_log_id),) if replaces else ()
+    replaced = (_replaced_by_backup(found, identity),) if replaces else ()
     new = msgspec.structs.replace(new, cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES), replaces=replaced)
     retired = begin_cluster(
         site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES, kind.build
@@ -173,6 +170,21 @@ def begin_with_backup(
         remove_tree(site.directory / retired, _FILES)
         retired = ""
     return Begun(retired, new.cluster_id, found)
+
+
+def _base_after(ends: list[LogId], node_id: NodeId) -> LogId:
+    """Return the id at which the new log begins, beyond the known ends of the old one."""
+    last_term = max(end.term for end in ends)
+    last_index = max(end.index for end in ends)
+    term, index = first_numbers(last_term, last_index, _FILES.utc_now().timestamp())
+    return LogId(Term(term), node_id, LogIndex(index))
+
+
+def _replaced_by_backup(backup: BackupDescription, identity: Identity | None) -> ReplacedCluster:
+    """Describe the cluster of a backup, with the starts of its members that this node knows."""
+    known = () if identity is None else identity.known
+    boots = tuple(KnownBoot(peer.node_id, peer.incarnation, peer.boot) for peer in known)
+    return ReplacedCluster(backup.cluster_id, boots, backup.last_log_id)
 
 
 def _last_entry(path: Path) -> LogId:
@@ -276,7 +288,8 @@ def follow_plan(
     chosen = plan.survivor(plan.chosen)
     assert chosen is not None, "the chosen node is a survivor"
     last = LogId(Term(chosen.last.term), NodeId(chosen.last.node_id), LogIndex(chosen.last.index))
-    replaces = (*(() if identity is None else identity.replaces), ReplacedCluster(plan.old_cluster_id, boots, last))
+    replaced_earlier = () if identity is None else identity.replaces
+    replaces = (*replaced_earlier, ReplacedCluster(plan.old_cluster_id, boots, last))
     new = Identity(site.cluster, site.node_id, new_incarnation(_FILES), cluster_id=plan.new_cluster_id, replaces=replaces)
     if site.node_id != plan.chosen:
         return join_cluster(site.directory, new, _FILES)

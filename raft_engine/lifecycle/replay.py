@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, cast
 
 from raft_engine.errors import Damaged, ExpectationFailed, NewerFormat
 from raft_engine.kv.inspection import describe_state_machine, opened_view
-from raft_engine.kv.salvage import salvage
+from raft_engine.kv.salvage import Gaps, salvage
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.storage.backup_format import LeftOut
@@ -112,7 +112,8 @@ def replay(
         with replayed(path, kind, scratch, files, skip_damaged=on_left_out is not None) as state:
             # A state machine on disk may be ahead of a damaged entry, at which the log counts as
             # ended.
-            if state.last < last or last < state.last == state.log_end:
+            has_longer_log = state.last > last and state.last == state.log_end
+            if state.last < last or has_longer_log:
                 message = f"the log ends with {state.last}, not with {last}; nothing was changed"
                 raise ExpectationFailed(message, path=str(path))
             if on_left_out is not None and state.left_out is not None:
@@ -136,25 +137,17 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
         OSError: `scratch` cannot be written.
     """
     is_store = kind.name == STATE_MACHINE
-    report = describe(path, state_machine=describe_state_machine(path / STATE_MACHINE_DIRECTORY) if is_store else (None, []))
+    report = (
+        describe(path, state_machine=describe_state_machine(path / STATE_MACHINE_DIRECTORY)) if is_store else describe(path)
+    )
     found = list(readable_snapshots(path, files))
     snapshots = [meta for meta, _ in found]
     log = report["log"] or {}
     purged = log_id_in(log.get("purged"))
     log_end = log_id_in(log.get("last"))
     starts = [start for start in _starts(path, report, snapshots, is_store=is_store) if start.entry >= purged]
-    allowed = [start for start in starts if skip_damaged or start.origin is not _Origin.SALVAGED]
-    start = max(allowed, key=lambda start: (max(start.entry, log_end), start.origin, start.entry), default=None)
-    hint = SKIP_DAMAGED_HINT if allowed != starts else ""
-    _check_readable(report, None if start is None else max(start.entry, log_end), hint)
-    assert start is not None
-    gaps = None
-    if start.origin in {_Origin.FILES, _Origin.POINT}:
-        _copy_tree(path / STATE_MACHINE_DIRECTORY, scratch)
-    elif start.origin is _Origin.SALVAGED:
-        scratch.mkdir(exist_ok=True)
-        with opened_view(path / STATE_MACHINE_DIRECTORY / report["state_machine"]["file"], verify=False) as view:
-            gaps = salvage(view, scratch / report["state_machine"]["file"])
+    start = _best_start(starts, log_end, report, skip_damaged=skip_damaged)
+    gaps = _copy_files(path, scratch, start.origin, report)
     with kind.open(scratch) as machine:
         reached = start.entry
         if start.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
@@ -168,9 +161,47 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
             machine.restore(found[snapshots.index(start.snapshot)][1], reached)
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
         term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
-        applied = log_id_in((report["state_machine"] or {}).get("applied"))
-        committed = max([applied, *(meta.last_log_id for meta in snapshots)])
-        yield Replayed(machine, term_ends, committed, log_end, report["problems"], None if gaps is None else gaps.left_out)
+        yield Replayed(
+            machine=machine,
+            term_ends=term_ends,
+            committed=_known_committed(report, snapshots),
+            log_end=log_end,
+            problems=report["problems"],
+            left_out=None if gaps is None else gaps.left_out,
+        )
+
+
+def _best_start(starts: list[_Start], log_end: LogId, report: Report, *, skip_damaged: bool) -> _Start:
+    """Return the beginning that leads furthest together with the log, or raise the directory's problem."""
+
+    def reach(start: _Start) -> LogId:
+        return max(start.entry, log_end)
+
+    allowed = [start for start in starts if skip_damaged or start.origin is not _Origin.SALVAGED]
+    best = max(allowed, key=lambda start: (reach(start), start.origin, start.entry), default=None)
+    hint = SKIP_DAMAGED_HINT if allowed != starts else ""
+    _check_readable(report, None if best is None else reach(best), hint)
+    assert best is not None
+    return best
+
+
+def _copy_files(path: Path, scratch: Path, origin: _Origin, report: Report) -> Gaps | None:
+    """Copy the state machine's files that a beginning needs. Return the gaps of a salvaged database."""
+    directory = path / STATE_MACHINE_DIRECTORY
+    if origin is _Origin.SALVAGED:
+        name = report["state_machine"]["file"]
+        scratch.mkdir(exist_ok=True)
+        with opened_view(directory / name, verify=False) as view:
+            return salvage(view, scratch / name)
+    if origin in {_Origin.FILES, _Origin.POINT}:
+        _copy_tree(directory, scratch)
+    return None
+
+
+def _known_committed(report: Report, snapshots: list[SnapshotMeta]) -> LogId:
+    """Return the last entry that the state machine or a snapshot includes."""
+    store = report["state_machine"] or {}
+    return max([log_id_in(store.get("applied")), *(meta.last_log_id for meta in snapshots)])
 
 
 def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_store: bool) -> Iterator[_Start]:
@@ -187,8 +218,13 @@ def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_sto
     elif newest.is_point and not is_store and newest.snapshot_id in whole:
         yield _Start(_Origin.POINT, newest.last_log_id)
     elif store is not None and store["is_salvageable"]:
-        origin = _Origin.SALVAGED if "keys" not in store else _Origin.POINT if newest.is_point else _Origin.FILES
-        yield _Start(origin, log_id_in(store["applied"]))
+        applied = log_id_in(store["applied"])
+        if "keys" not in store:  # only an intact database is reported with its number of keys
+            yield _Start(_Origin.SALVAGED, applied)
+        elif newest.is_point:
+            yield _Start(_Origin.POINT, applied)
+        else:
+            yield _Start(_Origin.FILES, applied)
 
 
 def _check_readable(report: Report, reach: LogId | None, hint: str) -> None:
@@ -215,8 +251,13 @@ def _check_readable(report: Report, reach: LogId | None, hint: str) -> None:
 def _copy_tree(source: Path, target: Path) -> None:
     """Copy a directory if it exists. Unlike `shutil.copytree`, stop at the first `OSError` and raise it as it is."""
     target.mkdir(exist_ok=True)
-    for path in source.iterdir() if source.is_dir() else ():
-        (_copy_tree if path.is_dir() else shutil.copyfile)(path, target / path.name)
+    if not source.is_dir():
+        return
+    for path in source.iterdir():
+        if path.is_dir():
+            _copy_tree(path, target / path.name)
+        else:
+            shutil.copyfile(path, target / path.name)
 
 
 def _apply(apply: Callable[[list[Entry]], object], reached: LogId, entries: Iterator[Entry]) -> list[LogId]:
