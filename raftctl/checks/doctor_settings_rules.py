@@ -90,7 +90,7 @@ def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
 def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | None]) -> list[Client]:
     """Return the lines that admit all certificates which `raftctl cert` ever made for one owner."""
     secure = [status.tls for status in observed.statuses if status.tls is not None]
-    domains = {tls.domain for tls in secure if any(one.names == (tls.domain,) for one in tls.authorities)}
+    domains = {tls.domain for tls in secure if tls.own_authorities}
     clients = dict.fromkeys(client for one in settings if one is not None for client in one.clients)
     return [one for one in clients if _is_name_of_owner(one.certificate or "", domains)]
 
@@ -101,8 +101,9 @@ def _is_name_of_owner(name: str, domains: Container[str]) -> bool:
 
 
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
-    roles = {node: {client.role for client in one.clients} for node, one in _known(facts).items()}
-    if without := [node for node, own in roles.items() if own and "admin" not in own]:
+    with_tokens = {node: one.clients for node, one in _known(facts).items() if one.clients}
+    without = [node for node, clients in with_tokens.items() if all(client.role != "admin" for client in clients)]
+    if without:
         evidence = f"{node_list(without, 'has', 'have')} no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
         create = in_folder(Command("token create", "admin", NAME), facts.certificate_folder)
         fix = Advice(_copy(facts, without), "if that file has no admin, first run", create)
@@ -114,7 +115,8 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
     if silent := [node for node in facts.settings if node not in known]:
         evidence = f"the tokens and settings of {node_list(silent)} are unknown, so they were not compared"
         yield Diagnosis(Severity.INFO, evidence, "upgrade the nodes to version 0.3.0 or later")
-    for name in sorted({name for one in known.values() for name in one.settings if name.startswith(_SHARED)}):
+    shared = {name for one in known.values() for name in one.settings if name.startswith(_SHARED)}
+    for name in sorted(shared):
         values: dict[str, list[int]] = {}
         for node, one in known.items():
             if name in one.settings:

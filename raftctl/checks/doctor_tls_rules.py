@@ -55,7 +55,7 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
         nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
         fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
         yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
-    own = [one for _status, tls in secure for one in _own_authorities(tls)]
+    own = [one for _status, tls in secure for one in tls.own_authorities]
     for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
         if authority is None or not _is_due(authority):
             continue
@@ -74,7 +74,7 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[Diagnosis]:
     """Report the nodes that still depend on an expiring CA of `raftctl cert`, although that CA has a successor."""
     secure = _with_tls(facts)
-    lacking = [status.node_id for status, tls in secure if all(map(_is_due, _own_authorities(tls)))]
+    lacking = [status.node_id for status, tls in secure if all(map(_is_due, tls.own_authorities))]
     for node in lacking:
         fix = to_deliver(facts, f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine", "tls.ca", [node])
         yield _ending("the newest CA that it trusts", authority, fix, node)
@@ -124,7 +124,7 @@ def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
 def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) -> Hint:
     """Return how to renew the certificate of a node."""
     authorities = [one for _status, tls in _with_tls(facts) for one in tls.authorities]
-    made_here = {one.subject for _status, tls in _with_tls(facts) for one in _own_authorities(tls)}
+    made_here = {one.subject for _status, tls in _with_tls(facts) for one in tls.own_authorities}
     if authorities and certificate.issuer not in made_here:
         return Advice(_ELSEWHERE, "then replace the files that tls.cert and tls.key name")
     return _renewed(facts, node)
@@ -201,7 +201,7 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     if len(known) < 2:
         return
     latest = max(known.values(), key=lambda one: one.not_before)
-    lacking = [status.node_id for status, tls in _with_tls(facts) if latest not in _own_authorities(tls)]
+    lacking = [status.node_id for status, tls in _with_tls(facts) if latest not in tls.own_authorities]
     late = [node for node, one in sorted(known_certificates(facts).items()) if one.issuer != latest.subject]
     copy = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to"
     if lacking:
@@ -223,18 +223,13 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _generations(facts: DoctorInput) -> dict[str, Certificate]:
     """Return, by subject, the CAs of `raftctl cert` that the nodes trust, and newer ones that only raftctl trusts."""
     secure = _with_tls(facts)
-    of_nodes = {one.subject: one for _status, tls in secure for one in _own_authorities(tls)}
+    of_nodes = {one.subject: one for _status, tls in secure for one in tls.own_authorities}
     if not of_nodes:
         return {}
     newest = max(one.not_before for one in of_nodes.values())
     own_names = {(tls.domain,) for _status, tls in secure}
     newer = {one.subject: one for one in facts.authorities if one.names in own_names and one.not_before > newest}
     return of_nodes | newer
-
-
-def _own_authorities(tls: Tls) -> list[Certificate]:
-    """Return the CAs that `raftctl cert ca` made, which carry the cluster's domain as their name."""
-    return [one for one in tls.authorities if one.names == (tls.domain,)]
 
 
 def _reported_urls(observed: Observation) -> dict[int, str]:

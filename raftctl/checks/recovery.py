@@ -48,6 +48,11 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         """The incarnation of every voter and learner."""
         return {node: incarnation for config in (self.learners, *self.configs) for node, incarnation in config.items()}
 
+    @property
+    def order(self) -> LogId:
+        """The sort key that finds the newest configuration."""
+        return self.log_id or BEFORE_LOG
+
 
 class KnownStart(msgspec.Struct, frozen=True):
     node_id: int
@@ -169,16 +174,19 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def leaves_keys_out(self) -> bool:
         """Whether the node reaches `last` only by skipping the damaged keys of its database."""
-        whole = self.skipping_damaged(skips=False)
-        return self.has_state and not (whole.has_state and whole.last == self.last)
+        strict = self.skipping_damaged(skips=False)
+        reaches_last_anyway = strict.has_state and strict.last == self.last
+        return self.has_state and not reaches_last_anyway
 
     @property
     def has_whole_log(self) -> bool:
         """Whether the log ends with the last entry that the node acknowledged."""
+        if self.hard_state is None or self.hard_state.recovery is not None or self.identity.excluded:
+            return False
+        if self.log is not None and not self.log.is_complete:
+            return False
         losses = [problem for problem in self.problems if problem.kind in {"lost_vote", "lost_entries"}]
-        is_whole = all(problem.part == "state_machine" for problem in losses) and (self.log is None or self.log.is_complete)
-        is_recovering = self.hard_state is None or self.hard_state.recovery is not None
-        return is_whole and not is_recovering and not self.identity.excluded
+        return all(problem.part == "state_machine" for problem in losses)
 
     @property
     def keeps_promises(self) -> bool:
@@ -242,9 +250,10 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether a committed change has certainly removed a node that a survivor once knew as a member."""
         if not all(report.has_whole_log for report in self.survivors):  # a lost entry may have added the node
             return False
-        known = [(one.log_id or BEFORE_LOG, one) for report in self.survivors for one in report.configurations]
-        settled = max((log_id for log_id, _one in known if log_id <= self.committed), default=BEFORE_LOG)
-        return settled > BEFORE_LOG and all(node not in one.members for log_id, one in known if log_id >= settled)
+        known = [one for report in self.survivors for one in report.configurations]
+        last_committed = max((one.order for one in known if one.order <= self.committed), default=BEFORE_LOG)
+        since = [one for one in known if one.order >= last_committed]
+        return last_committed > BEFORE_LOG and all(node not in one.members for one in since)
 
     def survivor(self, node: int) -> Report | None:
         return next((report for report in self.survivors if report.node_id == node), None)
@@ -329,7 +338,7 @@ def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
 
 def _newest_configuration(reports: Sequence[Report]) -> Configuration:
     known = [configuration for report in reports for configuration in report.configurations]
-    return max(known, key=lambda one: (one.log_id or BEFORE_LOG, len(one.configs)))
+    return max(known, key=lambda one: (one.order, len(one.configs)))
 
 
 def _left(config: Mapping[int, str], present: Mapping[int, str]) -> int:
@@ -375,11 +384,8 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
     Args:
         signs: What runs at the addresses of the cluster's members and at the context's endpoints.
     """
-    alive = {
-        status.node_id
-        for status in signs.statuses.values()
-        if status.cluster_id == choice.cluster_id and not (status.stopped and status.fatal)
-    }
+    of_cluster = [status for status in signs.statuses.values() if status.cluster_id == choice.cluster_id]
+    alive = {status.node_id for status in of_cluster if not (status.stopped and status.fatal)}
     running = [
         report.node_id for report in choice.survivors if report.running_process is not None or report.node_id in alive
     ]

@@ -288,13 +288,19 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     if observed.quorum.reached:
         return Advice(advice, *(Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in lost))
     if lost:
-        restore = _to_bring_data_back(observed, lost)
-        if advice:
-            restore = f"only if that gives no quorum, {restore}"
-        advice = Advice(advice, restore, "once there is a quorum, the other nodes can rejoin with empty directories")
-    if (silent or lost) and not observed.quorum.heard:
-        advice = Advice(advice, pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER)
-    return advice
+        advice = _with_lost_data(observed, advice, lost)
+    may_be_destroyed = bool(silent or lost) and not observed.quorum.heard
+    if not may_be_destroyed:
+        return advice
+    return Advice(advice, pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER)
+
+
+def _with_lost_data(observed: Observation, easier: Advice, lost: list[int]) -> Advice:
+    """Return the `easier` ways to a quorum, if there are any, and then the way that needs a lost data directory."""
+    restore = _to_bring_data_back(observed, lost)
+    if easier:
+        restore = f"only if that gives no quorum, {restore}"
+    return Advice(easier, restore, "once there is a quorum, the other nodes can rejoin with empty directories")
 
 
 def _to_bring_back(observed: Observation, silent: list[int], answering: list[NodeStatus]) -> Advice:

@@ -69,7 +69,7 @@ def rejoin_rules(
 def rules_to_start(observed: Observation, target: int, lock_holder: LockHolder | None) -> list[Finding]:
     """Return the rules for starting a node in order to rebuild it: those that can be checked while the node is down."""
     rules = [one for one in rejoin_rules(observed, target, None) if one.rule not in {"identity", "space", "no-lock"}]
-    return [*rules, _SPACE_LATER, no_lock(observed, 0, lock_holder)]
+    return [*rules, _SPACE_LATER, no_lock(observed, 0, lock_holder)]  # no node has the id 0, so only the lock is checked
 
 
 def comparable(observed: Observation, target: int) -> list[Finding]:

@@ -109,27 +109,53 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     run = facts.run
     if run is None:
         return list(found)
-    own = [one for one in found if _is_step(facts, run, one) or (one.rule == _RULE and one.about == run.id)]
+    own = [one for one in found if _is_about(run, one) or _is_step(facts, run, one)]
     others = [one for one in found if one not in own]
-    line = run_line(run, facts.now)
-    if run.running and run.id not in facts.unfinished_runs:
+    if not _is_interrupted(facts, run):
         # No fix is automatic, as the run may need the cluster as it is.
         by_hand = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
-        return [_in_progress(run, line, facts.lock_left_s), *by_hand]
+        return [_in_progress(run, run_line(run, facts.now), facts.lock_left_s), *by_hand]
+    interrupted = _interrupted(facts, run, own)
+    return [*others, interrupted] if _needs_quorum_first(facts, run) else [interrupted, *others]
 
-    severity = Severity.BAD if any(one.severity is Severity.BAD for one in own) else Severity.WARN
-    evidence = f"{line}; the process that ran it has exited" if run.running else line
+
+def _is_about(run: RunSummary, one: Diagnosis) -> bool:
+    return one.rule == _RULE and one.about == run.id
+
+
+def _is_interrupted(facts: DoctorInput, run: RunSummary) -> bool:
+    """Return whether the run's process is gone. This machine's journal shows that before the run's lock expires."""
+    return not run.running or run.id in facts.unfinished_runs
+
+
+def _needs_quorum_first(facts: DoctorInput, run: RunSummary) -> bool:
+    """Return whether the run cannot be finished yet.
+
+    Without its journal and without a quorum, a run can be taken over only if the run alone caused the loss of the quorum.
+    """
+    has_journal = bool(facts.unfinished_runs.get(run.id))
+    return not has_journal and facts.now.quorum.is_lost and not _only_its_nodes_are_absent(facts.now, run)
+
+
+def _interrupted(facts: DoctorInput, run: RunSummary, own: Sequence[Diagnosis]) -> Diagnosis:
+    """Return the finding about an interrupted run, which replaces the findings `own`."""
+    is_harmful = any(one.severity is Severity.BAD for one in own)
+    unanswered = [one.node for one in own if one.rule == "answers"]
+    silent = [node for node in unanswered if node is not None and node in run.nodes]
+
     from_journal = facts.unfinished_runs.get(run.id)
     fix = from_journal or Advice(_to_take_over(run))
-    if not from_journal and facts.now.quorum.is_lost and not _only_its_nodes_are_absent(facts.now, run):
-        # Without a quorum, a run can be taken over only if the run alone caused the loss of the quorum.
-        return [*others, Diagnosis(severity, evidence, fix.under("once there is a quorum"), rule=_RULE)]
-    unanswered = [one.node for one in own if one.rule == "answers"]
-    if silent := [node for node in unanswered if node is not None and node in run.nodes]:
+    if _needs_quorum_first(facts, run):
+        fix = fix.under("once there is a quorum")
+    elif silent:
         fix = Advice(fix, _to_start_first(facts.now, silent))
-    elif not from_journal and severity is Severity.WARN and not facts.now.is_etcd:
+    elif not (from_journal or is_harmful or facts.now.is_etcd):
         fix = Advice(fix, "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode()))
-    return [Diagnosis(severity, evidence, fix, rule=_RULE), *others]
+
+    evidence = run_line(run, facts.now)
+    if run.running:
+        evidence += "; the process that ran it has exited"
+    return Diagnosis(Severity.BAD if is_harmful else Severity.WARN, evidence, fix, rule=_RULE)
 
 
 def _only_its_nodes_are_absent(observed: Observation, run: RunSummary) -> bool:
@@ -155,9 +181,9 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
     if left_s is not None and left_s > _LOCK_S_MAX:
         evidence = f"{line}; its lock was written with a wrong clock, and expires only in {human_seconds(left_s)}"
         command = command_of(run.command)
-        forced = (
-            command.with_options(override="no-lock") if isinstance(command, Command) else f"{command} --override no-lock"
-        )
+        forced: Command | str = f"{command} --override no-lock"
+        if isinstance(command, Command):
+            forced = command.with_options(override="no-lock")
         fix = Advice("wait for the run", "only if its process is gone", forced)
         return Diagnosis(Severity.WARN, evidence, fix, rule=_RULE)
     when = "when its lock expires" if left_s is None else f"within about {TTL_S / 60:g} minutes"
@@ -167,8 +193,7 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
 
 def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
     """Return whether a step of the run explains a finding."""
-    is_interrupted = not run.running or run.id in facts.unfinished_runs
-    if is_interrupted and one.rule in {"links", "life"}:
+    if _is_interrupted(facts, run) and one.rule in {"links", "life"}:
         return False  # no step leaves such a problem behind, and the run may be stuck until the problem is fixed
     if one.rule in _OF_THE_CLUSTER:
         return _only_its_nodes_are_absent(facts.now, run)

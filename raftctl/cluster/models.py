@@ -192,6 +192,11 @@ class Tls(msgspec.Struct, frozen=True):
     links: dict[int, bool] = {}
     failures: dict[int, TlsFailure] = {}
 
+    @property
+    def own_authorities(self) -> list[Certificate]:
+        """The CAs that `raftctl cert ca` made, which carry the cluster's domain as their name."""
+        return [one for one in self.authorities if one.names == (self.domain,)]
+
 
 class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The part of a status that only a member of etcd reports.

@@ -15,7 +15,10 @@ _INSTALLED: Final = 0.9
 
 
 def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: int = 1) -> None:
-    """Show the present phase: snapshot transfer, installation of the snapshot, or log entries."""
+    """Show the present phase: snapshot transfer, installation of the snapshot, or log entries.
+
+    `until` is an entry that the node must apply. The bar ends there if the leader's log is shorter, or there is no leader.
+    """
     status = observed.status(target)
     replication = observed.replication(target)
     restoring = status.restoring if status is not None else None

@@ -71,7 +71,7 @@ class Sampler:
         committed = _committed(observed)
         rate = _rate(_committed(before) if before is not None else None, committed, passed_s)
         self.rates.append(max(0.0, rate or 0.0))
-        nodes = [self._gauge(observed, before, passed_s, report) for report in observed.nodes]
+        nodes = [self._of_node(observed, before, passed_s, report) for report in observed.nodes]
         leader = observed.leader
         quorum = observed.quorum
         self._last = observed
@@ -91,7 +91,7 @@ class Sampler:
             changes=list(changes(before, observed)) if before is not None else [],
         )
 
-    def _gauge(self, observed: Observation, before: Observation | None, passed_s: float, report: NodeReport) -> NodeSample:
+    def _of_node(self, observed: Observation, before: Observation | None, passed_s: float, report: NodeReport) -> NodeSample:
         status = report.status
         node = report.node_id
         target = observed.replication(node) if node is not None else None

@@ -241,7 +241,8 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
         if one.use not in {"server", "peer"} or not one.not_after:
             continue
         ends_at = seconds(one.not_after)
-        if min(renewal_due(seconds(one.not_before), ends_at), ends_at - _LAST_DAY_S) < time.time():
+        due_at = min(renewal_due(seconds(one.not_before), ends_at), ends_at - _LAST_DAY_S)
+        if due_at < time.time():
             option = "--peer-cert-file" if one.use == "peer" else "--cert-file"
             fix = Advice(f"replace its {option} and key (etcd needs no restart)")
             if one.issuer == "CN=etcd-ca":
@@ -264,8 +265,13 @@ def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report frequent leader changes, as counted by the member with the shortest uptime, whose count is the most recent."""
     most, period_s = _LEADER_CHANGES_ALERT
-    seen = [(one.uptime_s, one.leader_changes) for one in facts.etcd.metrics.values() if one.uptime_s and one.leader_changes]
-    if often := [(up_s, changes) for up_s, changes in seen if changes >= most * max(1.0, up_s / period_s)]:
+    often = []
+    for one in facts.etcd.metrics.values():
+        if one.uptime_s and one.leader_changes:
+            periods = max(1.0, one.uptime_s / period_s)
+            if one.leader_changes >= most * periods:
+                often.append((one.uptime_s, one.leader_changes))
+    if often:
         up_s, changes = min(often)
         evidence = f"the leader changed {changes} times in {human_seconds(up_s)}; etcd alerts at {most} in 15 minutes"
         causes = "unless these changes were planned, look for a slow disk, a lack of CPU time or lost packets"

@@ -21,7 +21,9 @@ _HASHED_BYTES_MAX: Final = 256 * 1024 * 1024
 def is_in_doubt(observed: Observation) -> bool:
     """Return whether the alarm `corrupt` is raised, or members report different revisions at one log entry."""
     positions = {(index_of(one.applied), one.etcd.revision) for one in observed.statuses if one.etcd}
-    return observed.has_alarm("corrupt") or len(positions) > len({applied for applied, _revision in positions})
+    entries = {applied for applied, _revision in positions}
+    revisions_differ = len(positions) > len(entries)
+    return observed.has_alarm("corrupt") or revisions_differ
 
 
 def is_worth_hashing(observed: Observation) -> bool:

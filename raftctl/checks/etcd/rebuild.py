@@ -85,9 +85,10 @@ def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) 
     hashes = {reply.digest for reply in digests.values() if isinstance(reply, DigestReply)}
     missing = [f"node {node} ({reply.message})" for node, reply in digests.items() if isinstance(reply, CtlError)]
     hint = Command("verify digest")
-    if len(hashes) > 1 or (hashes and not missing):
-        measured = "equal hashes" if len(hashes) == 1 else f"{len(hashes)} different hashes"
-        advice = Advice(hint, IF_ALL_CORRUPT)
-        return finding("data-agrees", len(hashes) == 1, measured, threshold, hint=advice, overridable=overridable)
-    why = f"no hash was received from {listed(missing) if missing else 'any member'}"
-    return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)
+    do_differ = len(hashes) > 1
+    if not do_differ and (missing or not hashes):
+        why = f"no hash was received from {listed(missing) if missing else 'any member'}"
+        return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)
+    measured = f"{len(hashes)} different hashes" if do_differ else "equal hashes"
+    advice = Advice(hint, IF_ALL_CORRUPT)
+    return finding("data-agrees", not do_differ, measured, threshold, hint=advice, overridable=overridable)
