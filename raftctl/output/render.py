@@ -356,7 +356,8 @@ class Output:
         hint = self.aim(judged or error.hint)
         summary = error.summary
         if error.unchanged:
-            summary += "; nothing more was changed" if after_change else "; nothing was changed"
+            nothing = "nothing more" if after_change else "nothing"
+            summary += f"; {nothing} was changed"
         if self._settings.output_of_errors in {OutputFormat.JSON, OutputFormat.JSONL}:
             self._error_as_document(error, summary, hint)
         else:
