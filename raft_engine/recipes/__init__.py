@@ -37,4 +37,6 @@ __all__ = [
 # have loaded all of them.
 _RENAMED = {"hints": "annotations", "conforming": "coercion", "encoding": "plain", "conversion": "from_plain"}
 for _old in ("exact", "kinds", "fields", "names", *_RENAMED):
-    globals()[_old] = sys.modules[f"{__name__}.{_old}"] = sys.modules[f"{__name__}.values.{_RENAMED.get(_old, _old)}"]
+    _module = sys.modules[f"{__name__}.values.{_RENAMED.get(_old, _old)}"]
+    globals()[_old] = _module
+    sys.modules[f"{__name__}.{_old}"] = _module

@@ -46,7 +46,8 @@ def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) 
     if data == OPEN:
         return data
     if numbered is not None:
-        return write_data(*numbered[:3], _stamped(codec, numbered[3], members, now_ms))
+        session, serial, floor, call = numbered
+        return write_data(session, serial, floor, _stamped(codec, call, members, now_ms))
     return _stamped(codec, data, members, now_ms)
 
 
@@ -63,6 +64,7 @@ def decoded(data: bytes) -> Call | ExactCall:
 
 
 def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
+    """Return the encoded call as the log gets it: checked, and with this node's time and program."""
     state = codec.state
     call = decoded(data)
     if isinstance(call, ExactCall) and call.name in (EXPECTATION, RESET.name):
@@ -113,11 +115,12 @@ def _not_everywhere(state: State, command: str, members: Collection[int]) -> lis
         return []
     changes = [{*program.changes.get(command, ())} for program in programs.values()]
     only_adds = state.version >= TRACKED and set.intersection(*changes) in changes
-    for name in () if only_adds else sorted(set.union(*changes)):
-        if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
-            raise NotYetSupported(
-                f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
-            )
+    if not only_adds:
+        for name in sorted(set.union(*changes)):
+            if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
+                raise NotYetSupported(
+                    f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
+                )
     return sorted({name for program in programs.values() for name in state.program.missing_in(program)})
 
 
@@ -134,8 +137,10 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
         raise Rejected(
             f"several methods are called {call.name!r} in raft_engine 0.3.0; use functools.wraps in their decorator"
         )
-    if found or call.name in methods:
-        return found[0] if found else methods[call.name]
+    if found:
+        return found[0]
+    if call.name in methods:
+        return methods[call.name]
     problem = f"{codec.state.owner} has no {'command' if is_command else 'query'} {call.name!r:.100} on this member"
     programs = codec.state.programs.in_force(members).values()
     if any(call.name in (program.commands if is_command else program.queries) for program in programs):
@@ -153,23 +158,34 @@ def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, m
     own = codec.state.program
     programs = codec.state.programs.in_force(members).values()
     others = [program for program in programs if program.interface_id != own.interface_id]
-    for name, record in (item for program in others for item in program.classes.items() if item[0] in own.classes):
-        for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
-            if msgspec.msgpack.encode(field) in data:  # the conversion would skip this field
-                raise NotYetSupported(f"{name} has no field {field} on this member, but other members have it")
+    for other in others:
+        _check_fields_known(data, own, other)
     try:
         typed = what.checked(call.arguments, len(data))
     except Exception as error:
-        raise (NotYetSupported if others and isinstance(error, UnknownCall) else Rejected)(str(error)) from error
+        if others and isinstance(error, UnknownCall):
+            raise NotYetSupported(str(error)) from error
+        raise Rejected(str(error)) from error
     try:
         exact = codec.call(what, typed, is_typed=codec.state.keeps_plain_calls)
-        if not (problem := Neutral(exact, codec.state).problem(own, is_command=True)):  # a constructor may change types
+        problem = Neutral(exact, codec.state).problem(own, is_command=True)  # a constructor may change types
+        if not problem:
             return msgspec.structs.replace(exact, wants_plain=True)
     except (TypeError, Rejected) as error:
         problem = str(error)
     if others:
         raise NotYetSupported(f"{problem}; the call needs the same version of the class on every member")
     return None
+
+
+def _check_fields_known(data: bytes, own: Program, other: Program) -> None:
+    """Refuse a plain call that may have a field which only `other` knows. The conversion would skip that field."""
+    for name, record in other.classes.items():
+        if name not in own.classes:
+            continue
+        for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
+            if msgspec.msgpack.encode(field) in data:
+                raise NotYetSupported(f"{name} has no field {field} on this member, but other members have it")
 
 
 def _where(nodes: list[int]) -> str:
@@ -189,23 +205,32 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
     state = codec.state
     neutral = Neutral(call, state)
     programs = state.programs.in_force(members)
-    own = neutral.problem(state.program, is_command=is_command)
-    if own or (is_command and {program.id for program in programs.values()} - {state.program.id}):
+    own_problem = neutral.problem(state.program, is_command=is_command)
+    must_fit_others = is_command and {program.id for program in programs.values()} - {state.program.id}
+    if own_problem or must_fit_others:
         problems = {
-            node: own if program.id == state.program.id else neutral.problem(program, is_command=is_command)
+            node: own_problem if program.id == state.program.id else neutral.problem(program, is_command=is_command)
             for node, program in programs.items()
         }
-        lacking = [node for node, problem in problems.items() if problem]
-        if own and len(lacking) == len(problems):
-            raise NoSuchCall(f"{own}; {OTHER_VERSION}")
-        if own or lacking:
-            where = f"; not yet on {_where(lacking)}" if lacking else ""
-            raise NotYetSupported(f"{_PREPARED if lacking == [EXPECTED] else _MIXED}: {own or problems[lacking[0]]}{where}")
+        _refuse_misfit(own_problem, problems)
     if neutral.objects and is_command:
         try:
             codec.arguments(call)
         except Exception as error:
             raise Rejected(f"the arguments of {call.name} cannot be read: {error!r:.200}") from error
+
+
+def _refuse_misfit(own_problem: str, problems: dict[int, str]) -> None:
+    """Raise if this node or a member has a problem with a call. An empty string stands for no problem."""
+    lacking = [node for node, problem in problems.items() if problem]
+    if not (own_problem or lacking):
+        return
+    if own_problem and len(lacking) == len(problems):
+        raise NoSuchCall(f"{own_problem}; {OTHER_VERSION}")
+    cause = _PREPARED if lacking == [EXPECTED] else _MIXED
+    problem = own_problem or problems[lacking[0]]
+    where = f"; not yet on {_where(lacking)}" if lacking else ""
+    raise NotYetSupported(f"{cause}: {problem}{where}")
 
 
 def _check_versions(state: State, what: Method[..., Any], members: Collection[int]) -> None:

@@ -109,12 +109,16 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
         reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
     entries = [entry_of(REPORT, report) for report in (*_reports_on_calls(state, node, members), *reports)]
     if _lacks_program(state, node, members) and (state.is_recorded or not reports):
-        values = unsettled_values(state)
-        if _may_use(TRACKED, state, members):
-            deployment = Deployment(node, tuple(members), state.full_program.encoded, values, state.code)
-            return [entry_of(DEPLOYMENT, deployment), *entries]
-        return [entry_of(ANNOUNCEMENT, Announcement(node, tuple(members), state.interface.encoded, values)), *entries]
+        return [_announcement(state, node, members), *entries]
     return entries
+
+
+def _announcement(state: State, node: int, members: Collection[int]) -> bytes:
+    """Return the entry that announces this node's program, in the newest form that all members read."""
+    values = unsettled_values(state)
+    if _may_use(TRACKED, state, members):
+        return entry_of(DEPLOYMENT, Deployment(node, tuple(members), state.full_program.encoded, values, state.code))
+    return entry_of(ANNOUNCEMENT, Announcement(node, tuple(members), state.interface.encoded, values))
 
 
 def _may_use(version: int, state: State, members: Collection[int]) -> bool:
@@ -129,9 +133,11 @@ def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list
         return []
     if not state.is_recorded:
         return [] if CALLS in known else [Report(CALLS, PLAIN_VERSION)]
-    reports = [] if known.get(CALLS + node, PLAIN_VERSION) == wish else [Report(CALLS + node, wish)]
     wishes = {wish if member == node else known.get(CALLS + member) for member in members}
-    return [Report(CALLS, RECORDED)] if wishes == {RECORDED} else reports
+    if wishes == {RECORDED}:
+        return [Report(CALLS, RECORDED)]
+    is_reported = known.get(CALLS + node, PLAIN_VERSION) == wish
+    return [] if is_reported else [Report(CALLS + node, wish)]
 
 
 def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
@@ -164,7 +170,8 @@ class Announcer:
 
     async def run(self, raft: ServiceRaft) -> None:
         """Write each entry when it is due, until the engine stops."""
-        self._has_waited = has_reported = False
+        self._has_waited = False
+        has_reported = False
         pause_s = PAUSE_S
         while not raft.is_closed:
             try:
@@ -172,7 +179,8 @@ class Announcer:
                     await self._report(raft)
                     has_reported = True
                 self._log_set_aside(raft)
-                pause_s = max(PAUSE_S, BUSY_PAUSE * await self._keep_time(raft, takes_long=pause_s > PAUSE_S))
+                spent_s = await self._keep_time(raft, takes_long=pause_s > PAUSE_S)
+                pause_s = max(PAUSE_S, BUSY_PAUSE * spent_s)
                 if not self._state.is_recorded and not self._is_due(raft):
                     await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
                     continue
@@ -237,7 +245,8 @@ class Announcer:
         if state.is_recorded and now >= self._forgets_at:
             for session, serial in self._old_writes:
                 state.sessions.keep(session, serial, None)
-            self._old_writes, self._forgets_at = state.sessions.writes(), now + RESULTS_S
+            self._old_writes = state.sessions.writes()
+            self._forgets_at = now + RESULTS_S
 
     async def until_ready(self, raft: ServiceRaft, timeout_s: float) -> None:
         """Wait until this node knows the programs of the members, and the members know its program.

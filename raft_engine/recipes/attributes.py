@@ -72,7 +72,7 @@ def declared(cls: Any) -> dict[str, Any]:
     for name, annotation in get_type_hints(cls).items():
         if name[0] == "_" or name in cls.raft_local or ClassVar in (annotation, get_origin(annotation)):
             continue
-        found[name] = (*get_args(annotation), Any)[0] if Final in (annotation, get_origin(annotation)) else annotation
+        found[name] = _without_final(annotation)
         for mentioned in classes_in(found[name]):
             if not _may_be_kept(mentioned):
                 raise TypeError(
@@ -82,12 +82,21 @@ def declared(cls: Any) -> dict[str, Any]:
     return found
 
 
+def _without_final(annotation: Any) -> Any:
+    if Final not in (annotation, get_origin(annotation)):
+        return annotation
+    arguments = get_args(annotation)
+    return arguments[0] if arguments else Any
+
+
 def _may_be_kept(cls: Any) -> bool:
     is_general = cls in (object, type, UnionType) or cls.__module__ in ("typing", "numbers", "collections.abc")
     if is_general:
         return not issubclass(cls, collections.abc.Iterator | collections.abc.Awaitable)
     has_kind = kind_of(cls) not in (None, PATTERN, URL)
-    return cls in SCALARS or is_typeddict(cls) or has_kind or any(cls in kept.__mro__ for kept in KINDS)
+    if has_kind or cls in SCALARS or is_typeddict(cls):
+        return True
+    return any(cls in kept.__mro__ for kept in KINDS)  # a base class, such as `PurePath`
 
 
 def first_value(cls: type, name: str, annotation: Any) -> Any:

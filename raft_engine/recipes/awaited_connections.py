@@ -41,9 +41,12 @@ class AwaitedPool:
         """Send a POST like `BlockingPool.request`. aiohttp never repeats a POST."""
         session = await self._session()
         # aiohttp wants a large body as a file, and `sock_read` begins only when the body is sent.
-        data, total_s = (io.BytesIO(body), 2 * reply_s) if len(body) > SEND_BYTES else (body, None)
+        is_large = len(body) > SEND_BYTES
+        data = io.BytesIO(body) if is_large else body
+        total_s = 2 * reply_s if is_large else None
         timeout = aiohttp.ClientTimeout(total=total_s, connect=connect_s, sock_read=reply_s, ceil_threshold=math.inf)
-        _TAKEN.set(taken := list[asyncio.Transport]())
+        taken: list[asyncio.Transport] = []
+        _TAKEN.set(taken)
         try:
             async with session.post(url + target, data=data, headers=headers, timeout=timeout, allow_redirects=False) as got:
                 return Response(got.status, await got.read(), *map(got.headers.get, RAFT_HEADERS))

@@ -188,7 +188,8 @@ class Method(Generic[P, R]):
 
     def __set_name__(self, owner: type, name: str) -> None:
         named = copy.copy(self) if self._is_named and name != self.name else self
-        named.name, named._is_named = name, True  # noqa: SLF001 (of this class)
+        named.name = name
+        named._is_named = True  # noqa: SLF001 (of this class)
         if named is not self:
             setattr(owner, name, named)
 
@@ -270,10 +271,12 @@ class Method(Generic[P, R]):
         Raises:
             UnknownCall: The method has different parameters.
         """
-        if not (arguments.keys() <= self.parameters and self.required <= arguments.keys()):
-            wrong = sorted(arguments.keys() - self.parameters) or sorted(self.required - arguments.keys())
-            problem = "does not take" if arguments.keys() - self.parameters else "requires"
-            raise UnknownCall(f"{self.name} {problem} {', '.join(wrong)} here; {OTHER_VERSION}")
+        if not arguments.keys() <= self.parameters:
+            unknown = sorted(arguments.keys() - self.parameters)
+            raise UnknownCall(f"{self.name} does not take {', '.join(unknown)} here; {OTHER_VERSION}")
+        if not self.required <= arguments.keys():
+            missing = sorted(self.required - arguments.keys())
+            raise UnknownCall(f"{self.name} requires {', '.join(missing)} here; {OTHER_VERSION}")
 
     def run(self, machine: object, typed: dict[str, Any]) -> Any:
         if self.takes_names:
@@ -303,7 +306,9 @@ class Method(Generic[P, R]):
             found = getattr(found, "__dict__", {}).get(part)
         if found is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
             return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))
-        places = [inspect.unwrap(self.method).__globals__, *(() if module else (vars(builtins), vars(errors), globals()))]
+        places = [inspect.unwrap(self.method).__globals__]
+        if not module:
+            places += [vars(builtins), vars(errors), globals()]
         for kind in (found, *(names.get(name) for names in places)):
             if isinstance(kind, type) and issubclass(kind, Exception):
                 try:

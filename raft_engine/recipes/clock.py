@@ -39,7 +39,8 @@ def not_ahead(data: bytes) -> bytes:
     now_ms = time.time_ns() // 1_000_000
     encoded = data if numbered is None else numbered[3]
     with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # `check` judges other data
-        if isinstance(call := decode_any_call(encoded), ExactCall) and call.now_ms > now_ms + SKEW_MS_MAX:
+        call = decode_any_call(encoded)
+        if isinstance(call, ExactCall) and call.now_ms > now_ms + SKEW_MS_MAX:
             return data.removesuffix(encoded) + msgspec.structs.replace(call, now_ms=now_ms).encoded()
     return data
 

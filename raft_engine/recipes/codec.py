@@ -258,7 +258,8 @@ class Codec:
             self._got_exact = data.startswith(EXACT_MARK)
         if not data.startswith(EXACT_MARK):
             return method.decode_plain_result(data)
-        (result,) = scalars_in(data[len(EXACT_MARK) :]) or self._read_result(method, data[len(EXACT_MARK) :])
+        frames = data[len(EXACT_MARK) :]
+        (result,) = scalars_in(frames) or self._read_result(method, frames)
         is_conformed = is_own if isinstance(method, Command) else method.is_built_in and _is_flat(result)
         if not is_conformed:
             with suppress(RecursionError):
@@ -272,7 +273,10 @@ class Codec:
 
         reader = ColumnReader(self.state.names, renamed=renamed, is_lenient=True)
         values = [*reader.read([data])]
-        if reader.has_columns and len({self.state.names.find(it.name) is None for it in reader.shapes if it.name}) > 1:
+        if not reader.has_columns:
+            return values
+        are_missing = {self.state.names.find(shape.name) is None for shape in reader.shapes if shape.name}
+        if len(are_missing) > 1:
             # The successor of a missing class depends on which known classes precede it, row by row.
             (result,) = ColumnReader(_NO_CLASSES).read([data])
             return self._read_result(method, self.encode_result(result)[len(EXACT_MARK) :])

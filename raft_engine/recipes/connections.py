@@ -84,19 +84,21 @@ class BlockingPool:
             NoResponseError: The request has failed.
         """
         connection = self._kept(url) or _Connection(url, self._tls, connect_s)
-        failure: type[NoResponseError] = NotSentError
+        is_connected = False
         try:
             if connection.sock is None:
                 connection.connect()
-            failure = NoResponseError
+            is_connected = True
             response = connection.exchange(target, headers, body, reply_s)
         except BaseException as error:
             connection.close()
-            if isinstance(error, OSError | http.client.HTTPException | zlib.error | UnicodeError):
-                if failure is NoResponseError:
-                    self.drop_idle()
-                raise failure(str(error) or type(error).__name__) from error
-            raise
+            if not isinstance(error, OSError | http.client.HTTPException | zlib.error | UnicodeError):
+                raise
+            why = str(error) or type(error).__name__
+            if not is_connected:
+                raise NotSentError(why) from error
+            self.drop_idle()
+            raise NoResponseError(why) from error
         if connection.sock is not None and len(self._idle[url]) < IDLE_MAX:
             connection.kept_until = time.monotonic() + KEEP_ALIVE_S
             self._idle[url].append(connection)
@@ -149,7 +151,9 @@ class _Connection(http.client.HTTPConnection):
 
     def __init__(self, url: str, tls: ssl.SSLContext, connect_s: float) -> None:
         parts = urlsplit(url)
-        self._tls, self.default_port = (tls, 443) if parts.scheme == "https" else (None, 80)
+        is_https = parts.scheme == "https"
+        self._tls = tls if is_https else None
+        self.default_port = 443 if is_https else 80
         self._prefix = quote(parts.path, safe="/%:!$&'()*+,;=")
         super().__init__(parts.hostname or "", parts.port or self.default_port, connect_s)
 

@@ -17,7 +17,9 @@ def detached(value: Any, machine: object) -> Any:
         return value
     try:
         if hasattr(value, "mapping") and type(value).__name__ in ("dict_keys", "dict_values", "dict_items"):
-            return getattr(copy.deepcopy(dict(value.mapping)), type(value).__name__.removeprefix("dict_"))()
+            copied = copy.deepcopy(dict(value.mapping))
+            view = getattr(copied, type(value).__name__.removeprefix("dict_"))
+            return view()
         return copy.deepcopy(value, {id(machine): machine})
     except Exception:  # noqa: BLE001 (it is nested too deeply, or no data)
         try:

@@ -244,7 +244,8 @@ class Endpoints:
 
     def move_on(self) -> None:
         """Send the next request to another member."""
-        self._at, self._leader.url = (self._at + 1) % len(self._urls), None
+        self._at = (self._at + 1) % len(self._urls)
+        self._leader.url = None
         if len(self._urls) == 1 and (link := self._link) is not None:
             link.pool.drop_idle()  # a load balancer may choose a member once for each connection
 
@@ -282,22 +283,27 @@ class Endpoints:
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
         at = self._at
-        url = (to_leader and not (watch_s and self._is_idle) and self._leader.url) or self._urls[at]
+        is_idle_poll = watch_s and self._is_idle
+        leader = self._leader.url if to_leader and not is_idle_poll else None
+        url = leader or self._urls[at]
         if watch_s > LEADER_WATCH_S and url != self._urls[at]:
             watch_s = LEADER_WATCH_S
             body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
         self._failed.pop(url, None)
+        limit_s = max(limit_s, 0.05)
         try:
-            response, limit_s = None, max(limit_s, 0.05)
+            response = None
             if plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0):
                 exact = body | {"version": PLAIN_VERSION + 1}
                 response = await self._send(link, url, path, exact, limit_s, watch_s)
                 while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
                     response = await self._send(link, url, path, exact, min(limit_s, left_s), watch_s)
                 if response.status == 400 and _problem(response).code == "malformed":
-                    response, self._plain_until[url, path] = None, time.monotonic() + PLAIN_S
+                    self._plain_until[url, path] = time.monotonic() + PLAIN_S
+                    response = None
             if response is None:
-                response = await self._send(link, url, path, body | {"data": plain()} if plain else body, limit_s, watch_s)
+                plain_body = body if plain is None else body | {"data": plain()}
+                response = await self._send(link, url, path, plain_body, limit_s, watch_s)
             reply = self._reply(url, response)
         except (*_ANSWERS.values(),):
             self._failed = {}
@@ -373,17 +379,22 @@ class Endpoints:
             destination = link, loop, url, path, limit_s
             return await self._batches.exchange(destination, body, request_all) or await request(path, body)
         except (NoResponseError, SenderInterruptedError) as error:
-            if (refusal := _tls_refusal(error)) is not None:
-                why = explain(refusal, url, own=link.credentials, host=urlsplit(url).hostname or "")
+            raise self._unanswered(link, url, error) from error
+
+    def _unanswered(self, link: _Link, url: str, error: Exception) -> RaftError:
+        """Note that a request got no response, and return the error that says whether it may have been carried out."""
+        if (refusal := _tls_refusal(error)) is not None:
+            why = explain(refusal, url, own=link.credentials, host=urlsplit(url).hostname or "")
+            hint = why.hint
+            if not hint or why.reason in {"unknown_authority", "no_certificate"}:
                 hint = _CA_HINT if isinstance(refusal, ssl.SSLCertVerificationError) else _CERTIFICATE_HINT
-                is_general = why.reason in {"unknown_authority", "no_certificate"} or not why.hint
-                raise TransportError(f"{why.detail}; {hint if is_general else why.hint}") from error
-            self.last_failure = f"{url} did not reply: {error}"
-            if isinstance(error, NotSentError):
-                self._failed[url] = None
-                detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {error}"
-                raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure)) from error
+            return TransportError(f"{why.detail}; {hint}")
+        self.last_failure = f"{url} did not reply: {error}"
+        if isinstance(error, NotSentError):
+            self._failed[url] = None
+            detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {error}"
+            return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
+        return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
 
     def _reply(self, url: str, response: Response) -> Reply:
         if response.status == 200 and response.node is not None:
@@ -408,7 +419,10 @@ def _responses_in(batch: Response, count: int) -> list[Response]:
     with contextlib.suppress(msgspec.MsgspecError, RecursionError):
         items = _decode_batch(batch.content).replies
         if len(items) == count:
-            return [Response(item.status, bytes(item.result or item.problem), *batch[2:]) for item in items]
+            return [
+                Response(item.status, bytes(item.result or item.problem), batch.node, batch.leader, batch.cluster)
+                for item in items
+            ]
     raise NoResponseError("the reply to a batch cannot be read")
 
 
@@ -450,4 +464,4 @@ def _error(url: str, response: Response) -> RaftError:
     hint = hints.get(code, problem.hint)
     if hint and hint not in detail:
         detail += f"; {hint}"
-    return (AccessDenied if status in {401, 403, 429} else ConfigError)(detail)
+    return AccessDenied(detail) if status in {401, 403, 429} else ConfigError(detail)

@@ -60,7 +60,8 @@ def unsettled_values(state: State) -> bytes:
             "the initial attribute values of %s are too large to be recorded, so no later version may change them",
             state.owner,
         )
-    return msgspec.msgpack.encode((unsettled, data if len(data) <= FIRST_VALUES_BYTES_MAX else b""))
+        data = b""
+    return msgspec.msgpack.encode((unsettled, data))
 
 
 def record(state: State, announcement: Announcement) -> None:
@@ -73,10 +74,15 @@ def record(state: State, announcement: Announcement) -> None:
         state.versions.pop(CALLS, None)  # the cluster has had exact calls since version 4 began
     unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
     settled = {*state.programs.attributes}
-    version, code = (TRACKED, announcement.code) if isinstance(announcement, Deployment) else (RECORDED, "")
-    node = announcement.node
-    members = announcement.members
-    state.programs = state.programs.with_member(node, announcement.program, code, members, unsettled)
+    if isinstance(announcement, Deployment):
+        version = TRACKED
+        code = announcement.code
+    else:
+        version = RECORDED
+        code = ""
+    state.programs = state.programs.with_member(
+        announcement.node, announcement.program, code, announcement.members, unsettled
+    )
     state.versions[CLUSTER] = max(state.version, version)
     values, foreign = read_values(state, [data], state.programs, None)
     state.foreign = {name: kept for name, kept in foreign.items() if name not in settled} | state.foreign

@@ -60,10 +60,16 @@ class LeaderSearch:
         self._excluded.add(url)
         self._detours += 1
         if self._detours >= DETOURS and (now := time.monotonic()) >= self._next_at:
-            self._detours, self._next_at, self._pause_s = 0, now + self._pause_s, min(2 * self._pause_s, PAUSE_S_MAX)
-            for candidate in {*self._urls} - self._excluded:
-                with contextlib.suppress(RuntimeError):  # the process is ending, or may have no more threads
-                    threading.Thread(target=self._try, args=(candidate, ask), name="raft-search", daemon=True).start()
+            self._search(now, ask)
+
+    def _search(self, now: float, ask: Callable[[str], Response]) -> None:
+        """Ask each URL that may be the leader's, in a thread of its own."""
+        self._detours = 0
+        self._next_at = now + self._pause_s
+        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        for candidate in {*self._urls} - self._excluded:
+            with contextlib.suppress(RuntimeError):  # the process is ending, or may have no more threads
+                threading.Thread(target=self._try, args=(candidate, ask), name="raft-search", daemon=True).start()
 
     def leave(self, url: str, *, hangs: bool = False) -> None:
         """Stop using a URL at which a call has failed. If the URL hangs, it gets no second chance under this leader."""

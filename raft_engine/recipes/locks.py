@@ -171,7 +171,8 @@ class Holder:
             except RaftError as error:
                 # If no request was carried out, there is no queue to leave.
                 self.is_over = not (has_asked or isinstance(error, OutcomeUnknown))
-                if not (has_asked and isinstance(error, Refused)) or time.monotonic() >= deadline:
+                may_retry = has_asked and isinstance(error, Refused)
+                if not may_retry or time.monotonic() >= deadline:
                     raise
                 await self._style.sleep(RETRY_S)
                 continue
@@ -182,13 +183,17 @@ class Holder:
                 if self.is_held:
                     return True
                 continue
-            self.token, self.held_until = token, lease_from + self._ttl_ms / 1000
+            self._hold(token, lease_from)
             if self.is_held:
                 return True
             late_grants += 1
             if late_grants == LATE_GRANTS_MAX:
                 raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
         return False
+
+    def _hold(self, token: int, lease_from: float) -> None:
+        self.token = token
+        self.held_until = lease_from + self._ttl_ms / 1000
 
     async def _ask(self, expired: int) -> int:
         """Take the lock or join its queue, with the newest command that all members have. Return
@@ -208,7 +213,8 @@ class Holder:
             except NotYetSupported:
                 self._has_lease = False
         has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
-        state: LockState = await self._style.result((shared.lock_queue if has_queue else shared.lock_take)(*arguments))
+        command = shared.lock_queue if has_queue else shared.lock_take
+        state: LockState = await self._style.result(command(*arguments))
         return state.token if state.owner == self.owner else 0
 
     async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> int | None:
@@ -219,20 +225,22 @@ class Holder:
             return None
         watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
-            period_s = self._ttl_ms / 1000 / RENEWALS if self._has_lease and place.is_first else math.inf
+            renews_places = self._has_lease and place.is_first
+            period_s = self._ttl_ms / 1000 / RENEWALS if renews_places else math.inf
             if place.renewed_at + period_s <= time.monotonic() < deadline:
                 place.renewed_at = time.monotonic()
                 await soon_after(deadline, self._style, self._stay(self.owner))
             read_at = self.now()
             waits = place.is_first and time.monotonic() < deadline
+            until = min(deadline, place.renewed_at + period_s)
+            reading = soon_after(deadline, self._style, watch.next(until)) if waits else watch.now()
             try:
-                until = min(deadline, place.renewed_at + period_s)
-                turn = await (soon_after(deadline, self._style, watch.next(until)) if waits else watch.now())
+                turn = await reading
             except Refused:
                 if time.monotonic() >= deadline:
                     raise
                 turn = ""
-            if isinstance(turn, tuple):
+            if isinstance(turn, tuple):  # a `Grant`
                 await self._accept(turn, place, queued_at, read_at)
                 return 0
             if isinstance(turn, Turn) and turn.must_ask:
@@ -254,11 +262,12 @@ class Holder:
         """Hold the lock if its lease is fresh. If not, and the lock passes quickly, give the rest of
         the line a fresh lease.
         """
-        (token, changed, newest), (marked, marked_at) = grant, place.line.mark
+        token, changed, newest = grant
+        marked, marked_at = place.line.mark
         lease_from = max(queued_at, marked_at) if changed > marked else queued_at
         fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S) if self._has_lease else 0
         if self.now() - lease_from < fresh_s:
-            self.token, self.held_until = token, lease_from + self._ttl_ms / 1000
+            self._hold(token, lease_from)
         elif self.now() - read_at < fresh_s / 2 and (last := place.last_name()) != self.owner:
             place.line.mark = newest, read_at
             await self._stay(str(last))
@@ -337,10 +346,13 @@ class _Interruption:
 
     def _check(self) -> None:
         self._timer.cancel()
-        if self._is_armed and self._holder.is_held:
+        if not self._is_armed:
+            return
+        if self._holder.is_held:
             self._timer = self._set_timer()
-        elif self._is_armed:
-            self._is_armed, self._has_cancelled = False, self._task.cancel()
+        else:
+            self._has_cancelled = self._task.cancel()
+            self._is_armed = False
 
     def end(self) -> bool:
         """Stop watching and renewing the lock. Return whether the loss of the lock was the task's
@@ -445,7 +457,10 @@ class SharedLock(Recipe[Owner_co]):
             if not (await use.until_first(deadline) and await holder.acquire(deadline)):
                 return False
             on_failure.pop_all()
-        self._holder, self._use, self._released, self._is_entered = holder, use, style.signal(), True
+        self._released = style.signal()
+        self._use = use
+        self._holder = holder
+        self._is_entered = True
         renewing: Any = style.start(holder.keep(self._released), f"lock-{self.name}")
         self._interruption = _Interruption(holder, renewing) if interrupts else None
         return True
@@ -468,12 +483,16 @@ class SharedLock(Recipe[Owner_co]):
                 await withdraw(holder)
             else:
                 is_own = await holder.release()
-        must_tell = leaving_with is None and not (is_block and self._shared.raft_codec.has_exact_calls is False)
-        if not is_own and (must_tell or (was_interrupted and leaving_with is asyncio.CancelledError)):
-            why = (
-                "was taken away" if was_held or holder.was_replaced else f"was not renewed within {self._ttl_ms / 1000:g} s"
-            )
-            raise LockLost(f"the lock {self.name!r} {why}")
+        if is_own:
+            return
+        is_silent = is_block and self._shared.raft_codec.has_exact_calls is False  # as before 0.4.0
+        must_tell = leaving_with is None and not is_silent
+        was_cancelled_by_loss = was_interrupted and leaving_with is asyncio.CancelledError
+        if not (must_tell or was_cancelled_by_loss):
+            return
+        if was_held or holder.was_replaced:
+            raise LockLost(f"the lock {self.name!r} was taken away")
+        raise LockLost(f"the lock {self.name!r} was not renewed within {self._ttl_ms / 1000:g} s")
 
     async def _enter(self, style: Style) -> Self:
         if not await self._acquire(style, interrupts=style is AWAITED):

@@ -80,7 +80,8 @@ async def decoding(data: bytes, work: Callable[[], T]) -> T:
 
 
 async def _finished(request: Request, outcome: Reply | Failure) -> Any:
-    return await decoding(outcome.value if isinstance(outcome, Reply) else b"", lambda: request.finish(outcome, is_own=True))
+    data = outcome.value if isinstance(outcome, Reply) else b""
+    return await decoding(data, lambda: request.finish(outcome, is_own=True))
 
 
 class _Query:
@@ -162,9 +163,10 @@ class MemberClient:
         return self._machine.raft_codec.state.all_know_sessions(self.handle.metrics().membership.membership.nodes)
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        return self.handle.run(
-            lambda raft: _any_form(self._machine, request, lambda query: _watch(self._machine, raft, query, unless, wait_s))
-        )
+        def watch(raft: ServiceRaft) -> Coroutine[Any, Any, Reply]:
+            return _any_form(self._machine, request, lambda query: _watch(self._machine, raft, query, unless, wait_s))
+
+        return self.handle.run(watch)
 
     def call(self, request: Request) -> Any:
         async def call(raft: ServiceRaft) -> Any:
@@ -193,10 +195,8 @@ class MemberClient:
         if self.all_know_sessions or machine.raft_codec.state.keeps_plain_calls:
             return data
         with contextlib.suppress(Exception):
-            if (
-                machine.raft_codec.call(request.method, request.method.typed(decode_call(data).arguments)).encoded()
-                == request.data
-            ):
+            after_round_trip = request.method.typed(decode_call(data).arguments)
+            if machine.raft_codec.call(request.method, after_round_trip).encoded() == request.data:
                 return data
         raise NotYetSupported(
             f"the arguments of {request.method.name} cannot be stored exactly until every member has started at least once"

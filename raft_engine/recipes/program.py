@@ -148,8 +148,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         distances = {
             name: (len(own.contents ^ old.contents), abs(len(own.bases) - len(old.bases)))
             for name, own in self.classes.items()
-            if name not in old_names and own.kind == old.kind and not {*own.places}.isdisjoint(old.places)
-            if own.contents & old.contents or not (own.contents and old.contents)
+            if name not in old_names and _may_succeed(own, old)
         }
         best = [name for name, distance in distances.items() if distance == min(distances.values())]
         return best[0] if len(best) == 1 else None
@@ -160,6 +159,13 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         """
         old = Record(_kind_name(shape.kind), Signature(dict.fromkeys(shape.fields), []), places=[place])
         return self.successor(old, old_names)
+
+
+def _may_succeed(new: Record, old: Record) -> bool:
+    """Return whether two classes have the same kind, a place in common, and a field or member in common if both have any."""
+    if new.kind != old.kind or set(new.places).isdisjoint(old.places):
+        return False
+    return not (new.contents and old.contents and new.contents.isdisjoint(old.contents))
 
 
 def _id_of(encoded: bytes) -> str:
@@ -202,17 +208,7 @@ def describe(
     for method in (*commands, *queries):
         annotations |= {f"{method.name}.{name}": annotation for name, annotation in method.known_types.items()}
     classes = names.classes()
-    places: dict[type, list[str]] = {cls: [] for cls in classes.values()}
-    mentioned = functools.cache(mentioned_by)
-    for place, annotation in sorted(annotations.items()):
-        todo = [*classes_in(annotation)]
-        while todo:
-            if (cls := todo.pop()) in places and place not in places[cls]:
-                places[cls].append(place)
-                todo += mentioned(cls)
-    for cls, found in places.items():
-        if not found and is_record(cls) and cls.__module__ in names.modules:
-            found.append(_UNNAMED)
+    places = _places_of(classes.values(), annotations, names.modules)
 
     def signature(method: Method[..., Any]) -> Signature:
         types = {name: _type_of(method.known_types.get(name, Any), names) for name in method.parameters}
@@ -225,22 +221,43 @@ def describe(
         own = used_by_commands(owner, method.name)
         return sorted(own.changed(attributes) | (own.own & undeclared))
 
+    command_signatures = {method.name: signature(method) for method in commands}
+    query_signatures = {method.name: signature(method) for method in queries}
+    declared = {name: _type_of(annotation, names) for name, annotation in attributes.items()}
+    named = names.aliases | classes
     return Program(
-        {method.name: signature(method) for method in commands},
-        {method.name: signature(method) for method in queries},
-        dict.fromkeys(undeclared) | {name: _type_of(annotation, names) for name, annotation in attributes.items()},
-        {name: _record_of(cls, places[cls], names) for name, cls in (names.aliases | classes).items() if places.get(cls)},
-        {method.name: changes(method) for method in commands if not method.is_built_in},
+        commands=command_signatures,
+        queries=query_signatures,
+        attributes=dict.fromkeys(undeclared) | declared,
+        classes={name: _record_of(cls, places[cls], names) for name, cls in named.items() if places.get(cls)},
+        changes={method.name: changes(method) for method in commands if not method.is_built_in},
     )
+
+
+def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules: Collection[str]) -> dict[type, list[str]]:
+    """Return `Record.places` of each class. `annotations` are by place, and `modules` are those of the application."""
+    places: dict[type, list[str]] = {cls: [] for cls in classes}
+    mentioned = functools.cache(mentioned_by)
+    for place, annotation in sorted(annotations.items()):
+        todo = [*classes_in(annotation)]
+        while todo:
+            cls = todo.pop()
+            if cls in places and place not in places[cls]:
+                places[cls].append(place)
+                todo += mentioned(cls)
+    for cls, found in places.items():
+        if not found and is_record(cls) and cls.__module__ in modules:
+            found.append(_UNNAMED)
+    return places
 
 
 def _record_of(cls: Any, places: list[str], names: Names) -> Record:
     fields = {} if places == [_UNNAMED] else declared_fields(cls)
     kind = kind_of(cls)
     assert kind is not None, "only such classes have names"
-    is_checked = not hasattr(cls, "__post_init__")  # `__post_init__` may give a field any type
     types: dict[str, Type] = dict.fromkeys(field_names(cls))
-    types |= {name: _type_of(field.annotation, names) for name, field in fields.items() if is_checked}
+    if not hasattr(cls, "__post_init__"):  # `__post_init__` may give a field any type
+        types |= {name: _type_of(field.annotation, names) for name, field in fields.items()}
     required = sorted(name for name, field in fields.items() if field.default is NO_DEFAULT)
     members = list[str]()
     flags = ""
@@ -268,8 +285,10 @@ def _type_of(annotation: Any, names: Names, depth: int = ANNOTATION_DEPTH) -> Ty
         return [_ONE_OF, *inner]
     if is_typeddict(cls):
         return ["dict"]
-    if cls in SCALARS or cls in KINDS or is_abstract_collection(cls):
-        return [_COLLECTION if is_abstract_collection(cls) else cls.__name__, *inner]
+    if is_abstract_collection(cls):
+        return [_COLLECTION, *inner]
+    if cls in SCALARS or cls in KINDS:
+        return [cls.__name__, *inner]
     name = names.given_name(cls)
     return [name] if name else None
 
@@ -306,23 +325,32 @@ class Check:
         return f"the argument {wrong[0]} of {name} does not take this value" if wrong else ""
 
     def _record(self, found: Foreign) -> Record | None:
-        name = isinstance(found.shape, Shape) and found.shape.name and self._own_name(found.shape.name)
+        """Return the program's description of an object's class, or None if no annotation leads to that class."""
+        if not (isinstance(found.shape, Shape) and found.shape.name):
+            return None
+        name = self._own_name(found.shape.name)
         record = self._program.classes[name] if name else None
         return None if record is None or record.places == [_UNNAMED] else record
 
     def _problem_of_object(self, found: Foreign) -> str:
         shape = found.shape
         record = self._record(found)
-        if isinstance(shape, str) or record is None or record.kind != _kind_name(shape.kind):
-            return f"no annotation names {shape if isinstance(shape, str) else shape.name or shape.kind.name}"
-        types = record.fields.types
+        if isinstance(shape, str):
+            return f"no annotation names {shape}"
+        if record is None or record.kind != _kind_name(shape.kind):
+            return f"no annotation names {shape.name or shape.kind.name}"
         parts = found.parts[len(shape.fields) :]
         if shape.kind is ENUM:
-            is_flags = record.flags and type(parts[-1]) is int and not parts[-1] & ~int(record.flags, 16)
-            return "" if is_flags or ascii(parts[-1]) in record.members else f"{shape.name} has no member {parts[-1]!r:.100}"
+            member = parts[-1]
+            is_known_flags = record.flags and type(member) is int and not member & ~int(record.flags, 16)
+            if is_known_flags or ascii(member) in record.members:
+                return ""
+            return f"{shape.name} has no member {member!r:.100}"
         if record.members:  # the fields of a named tuple
-            is_right = len(record.fields.required) <= len(parts) <= len(record.members)
-            return "" if is_right else f"{shape.name} does not take {len(parts)} fields"
+            if len(record.fields.required) <= len(parts) <= len(record.members):
+                return ""
+            return f"{shape.name} does not take {len(parts)} fields"
+        types = record.fields.types
         for name, mark, value in zip(shape.fields, shape.marks, found.parts[: len(shape.fields)], strict=True):
             if name not in types and mark == NEEDED:
                 return f"{shape.name} has no field {name}"
@@ -347,7 +375,8 @@ class Check:
             return False
         if cls in MAPPINGS:
             return all(map(self._all_fit, (value, value.values()), wanted[1:]))
-        if cls is tuple and head != _COLLECTION and len(wanted) > 1 and wanted[-1] != "...":
+        has_fixed_length = cls is tuple and head != _COLLECTION and len(wanted) > 1 and wanted[-1] != "..."
+        if has_fixed_length:
             return len(value) == len(wanted) - 1 and all(map(self._fits, value, wanted[1:]))
         if cls in SEQUENCES:
             return len(wanted) == 1 or self._all_fit(value, wanted[1])
@@ -390,12 +419,14 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         """Return the record after an announcement. Nodes that are not among `members` are left out."""
         staying = {member: name for member, name in self.of_members.items() if member in members}
         of_members = dict(sorted((staying | {node: _id_of(program)}).items()))
+        codes = self.code | {node: code}
+        has_same_programs = {*of_members.values()} == {*self.of_members.values()}
         return Programs(
-            self.encoded | {_id_of(program): program},
-            of_members,
-            tuple(sorted({*self.attributes, *settled})),
-            {member: known for member, known in (self.code | {node: code}).items() if known and member in of_members},
-            self.expected if {*of_members.values()} == {*self.of_members.values()} else None,
+            encoded=self.encoded | {_id_of(program): program},
+            of_members=of_members,
+            attributes=tuple(sorted({*self.attributes, *settled})),
+            code={member: known for member, known in codes.items() if known and member in of_members},
+            expected=self.expected if has_same_programs else None,
         )
 
     def in_force(self, members: Collection[int]) -> dict[int, Program]:

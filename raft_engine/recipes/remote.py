@@ -87,7 +87,8 @@ class RemoteClient:
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
         if unless is None and wait_s <= 0:
             return self.style.run(self._query(request, lambda reply: reply))
-        return self.style.run(self._ask(request, self._timeout_s, unless, 0 if unless is None else min(wait_s, WATCH_S)))
+        watch_s = 0 if unless is None else min(wait_s, WATCH_S)
+        return self.style.run(self._ask(request, self._timeout_s, unless, watch_s))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
         raise TypeError(
@@ -191,8 +192,11 @@ def _without_state(kind: type[Machine], machine: Machine) -> type[Machine]:
     built_in = {name for name, method in machine.raft_state.commands.items() if method.is_built_in}
     hidden = {*RESERVED, *dir(Replicated), *vars(machine), *built_in}
 
+    def is_shown(name: str) -> bool:
+        return name.startswith("__") or not (name in hidden or name.startswith("raft_"))
+
     def names(self: object) -> list[str]:
-        return [name for name in object.__dir__(self) if name[:2] == "__" or not (name in hidden or name[:5] == "raft_")]
+        return [name for name in object.__dir__(self) if is_shown(name)]
 
     def empty(name: str) -> property:
         def read(self: object) -> object:

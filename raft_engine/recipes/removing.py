@@ -62,7 +62,9 @@ def objection(state: State, removed: Collection[str], node: int, needs: Needs) -
             return ""
         changed = sorted(program.changed_attributes.intersection(removed, state.foreign))
         use = f"{changed[0]}, which commands still use" if changed else ""
-    return use and (
+    if not use:
+        return ""
+    return (
         f"this version of {state.owner} lacks the attribute {use} on node {node}, so the nodes could store different data; "
         f"start this node with the version that node {node} runs; {_RETIRE}; {_ROLL_BACK}"
     )

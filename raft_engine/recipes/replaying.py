@@ -38,8 +38,10 @@ class Replay:
         """
         state = self._state
         own = self._state.program
-        if call.name in own.changes and state.code and (others := {*state.programs.code.values()} - {state.code}):
-            self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(others)}")
+        if call.name in own.changes and state.code:
+            other_codes = {*state.programs.code.values()} - {state.code}
+            if other_codes:
+                self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(other_codes)}")
         if call.program == own.id:
             return call.without
         if problem := Neutral(call, state).problem(own, is_command=True):
@@ -50,7 +52,8 @@ class Replay:
         if lacking and call.name in writer.changes:
             indirect = [name for command, name in writer.indirect if command == call.name]
             # An attribute of `held` is stored only if commands use it, and any command may do so.
-            lost = lacking & {*writer.changes[call.name], *indirect, *(state.foreign.keys() & (writer.held or ()))}
+            stored = state.foreign.keys() & (writer.held or ())
+            lost = lacking & {*writer.changes[call.name], *indirect, *stored}
             if lost and state.version >= TRACKED:
                 raise MissingAttribute(
                     f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "

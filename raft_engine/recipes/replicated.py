@@ -380,7 +380,7 @@ class Replicated(ServedMachine):
         if "raft_state" not in vars(self):
             raise TypeError(f"{type(self).__name__}.__init__ must call super().__init__() first")
         self._raft_tracker = self.raft_state.tracker
-        self._raft_in_context(bool)
+        self._raft_in_context(bool)  # runs nothing, but fixes `_raft_decimal`
 
     def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
         return state_writing.content(self.raft_state, {} if parts is None else parts)
@@ -426,7 +426,8 @@ class Replicated(ServedMachine):
             self._raft_command(call).checked(call.arguments, len(data))
 
     def _raft_command(self, call: Call | ExactCall) -> Command[..., Any]:
-        found = (isinstance(call, Call) and self._raft_plain_names.get(call.name)) or self._raft_commands.get(call.name)
+        found = self._raft_plain_names.get(call.name) if isinstance(call, Call) else None
+        found = found or self._raft_commands.get(call.name)
         if not found:
             raise UnknownCall(f"{type(self).__name__} has no command {call.name!r} here; {OTHER_VERSION}")
         return found
@@ -462,15 +463,15 @@ class Replicated(ServedMachine):
                 if len(self._raft_failures) > FAILURES_MAX:
                     del self._raft_failures[next(iter(self._raft_failures))]
             return result
-        if isinstance(kept, Expired) or (isinstance(call, Call) and call.name in _OWN_ENTRIES):
-            return kept if isinstance(kept, Expired) else None
+        if isinstance(kept, Expired):
+            return kept
+        if isinstance(call, Call) and call.name in _OWN_ENTRIES:
+            return None
         what = self._raft_command(call)
         again = self._raft_failures.get((session, serial)) or what.result_again(kept)
-        return (
-            self.raft_codec.decode_result(what, again.value)
-            if isinstance(again, Reply) and isinstance(call, Call)
-            else again
-        )
+        if isinstance(again, Reply) and isinstance(call, Call):
+            return self.raft_codec.decode_result(what, again.value)
+        return again
 
     def _raft_run(self, call: Call | ExactCall, index: int) -> object:
         """Apply a call. With exact calls, return a `Reply` if the result can be encoded."""
@@ -482,6 +483,7 @@ class Replicated(ServedMachine):
         what = self._raft_command(call)
         aside = self._raft_replay.set_aside_for(call, index) if isinstance(call, ExactCall) else ()
         typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
+
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
         if not state.is_recorded:
@@ -491,9 +493,11 @@ class Replicated(ServedMachine):
         is_exact = state.is_exact
         if is_exact:
             what.make_repeatable(typed)
+
+        is_tracked = aside or not what.is_built_in
         self.applying_thread = get_ident()
         try:
-            with contextlib.nullcontext() if what.is_built_in and not aside else state.tracker.command(aside):
+            with state.tracker.command(aside) if is_tracked else contextlib.nullcontext():
                 result = self._raft_in_context(what.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure(error)
@@ -506,6 +510,7 @@ class Replicated(ServedMachine):
             self.applying_thread = None
             if is_exact:
                 state.after_command()
+
         if isinstance(call, ExactCall) and not (call.wants_plain and state.keeps_plain_calls):
             with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
                 return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))

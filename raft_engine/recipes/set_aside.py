@@ -18,15 +18,18 @@ def set_aside(state: State, members: Collection[int]) -> SetAside | None:
     """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
     programs = state.programs.in_force(members)
     of_members = [program for node, program in programs.items() if node != EXPECTED]
-    missing = {
-        node: {name for other in of_members for name in other.missing_in(program) if _is_state(state, other, name)}
-        for node, program in programs.items()
-    }
+    missing = {node: _state_missing_in(state, program, of_members) for node, program in programs.items()}
     attributes = sorted(set[str]().union(*missing.values()))
     if not attributes:
         return None
     is_prepared = bool(missing.pop(EXPECTED, None))
     lacking = [node for node, names in missing.items() if names]
+    detail, hint = _described(attributes, lacking, is_prepared=is_prepared)
+    return SetAside(attributes, lacking, is_prepared, detail, hint)
+
+
+def _described(attributes: list[str], lacking: list[int], *, is_prepared: bool) -> tuple[str, str]:
+    """Return the detail and the hint for attributes that some members lack, or the version given to `prepare_deploy`."""
     versions = []
     remedies = []
     if lacking:
@@ -40,7 +43,12 @@ def set_aside(state: State, members: Collection[int]) -> SetAside | None:
         f"{subject} missing from the class {' and the class '.join(versions)}, "
         "so commands see the initial value and their changes to it are discarded"
     )
-    return SetAside(attributes, lacking, is_prepared, detail, "; ".join(remedies))
+    return detail, "; ".join(remedies)
+
+
+def _state_missing_in(state: State, program: Program, others: list[Program]) -> set[str]:
+    """Return the attributes that commands of the other programs use, and that `program` lacks."""
+    return {name for other in others for name in other.missing_in(program) if _is_state(state, other, name)}
 
 
 def _is_state(state: State, program: Program, name: str) -> bool:

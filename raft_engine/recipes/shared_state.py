@@ -153,15 +153,20 @@ class SharedState(Replicated):
 
     def raft_leases(self) -> Iterator[Lease]:
         # A subclass may keep data of any type under these names.
-        for held in self.locks.values() if isinstance(self.locks, dict) else ():
-            if isinstance(held, LockState):
-                yield held.changed, held.ttl_ms
+        if isinstance(self.locks, dict):
+            for held in self.locks.values():
+                if isinstance(held, LockState):
+                    yield held.changed, held.ttl_ms
         for places in self.raft_state.leases.recorded.waiters.values():
             yield from ((changed, _ttl_of(key)) for key, changed in places.items())
-        for name, claims in self.dicts.items() if isinstance(self.dicts, dict) else ():
-            for claim in claims.values() if isinstance(name, str) and name.startswith(CLAIMS) else ():
-                if isinstance(claim, list) and [*map(type, claim[2:])] == [int, int]:
-                    yield claim[2], claim[3]
+        if not isinstance(self.dicts, dict):
+            return
+        for name, claims in self.dicts.items():
+            if isinstance(name, str) and name.startswith(CLAIMS):
+                for claim in claims.values():
+                    if isinstance(claim, list) and [*map(type, claim[2:])] == [int, int]:
+                        _, _, changed, ttl_ms = claim
+                        yield changed, ttl_ms
 
     def raft_time_noted(self) -> None:
         """Remove the waiters whose lease is recorded as expired, and such locks if nobody waits for them."""
@@ -214,9 +219,10 @@ class SharedState(Replicated):
         """Return the token and `changed` of an expired claim. Without such a claim, return (0, 0)
         if the queue has items.
         """
-        for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items() if with_claims else ():
-            if self.raft_state.leases.is_over(changed, ttl_ms):
-                return int(token), changed
+        if with_claims:
+            for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items():
+                if self.raft_state.leases.is_over(changed, ttl_ms):
+                    return int(token), changed
         return (0, 0) if self.queues.get(name) else None
 
     @query
@@ -241,15 +247,12 @@ class SharedState(Replicated):
         leases = self.raft_state.leases
         if held is None:
             return LockInfo(None, 0, ())
-        over = {
-            key for key, changed in leases.recorded.waiters.get(name, {}).items() if leases.is_over(changed, _ttl_of(key))
-        }
+        places = leases.recorded.waiters.get(name, {})
+        over = {key for key, changed in places.items() if leases.is_over(changed, _ttl_of(key))}
         waiting = tuple(waiter.owner for waiter in held.waiting if _key_of(waiter) not in over)
-        return (
-            LockInfo(None, 0, waiting)
-            if leases.is_over(held.changed, held.ttl_ms)
-            else LockInfo(held.owner, held.token, waiting)
-        )
+        if leases.is_over(held.changed, held.ttl_ms):
+            return LockInfo(None, 0, waiting)
+        return LockInfo(held.owner, held.token, waiting)
 
     # -- what happens on every node ----------------------------------------------------------------
 

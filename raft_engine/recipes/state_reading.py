@@ -10,7 +10,7 @@ import contextlib
 import logging
 import re
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any, Final
 
@@ -65,7 +65,9 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
         sessions.replace(values[SESSIONS])
     versions = msgspec.convert(dict(values[VERSIONS]), dict[int, int])
     restored = state.tracker.completed({name: value for name, value in values.items() if not name.startswith("-")})
-    state.sessions, state.foreign, state.programs = sessions, foreign, values.get(PROGRAMS, Programs())
+    state.programs = values.get(PROGRAMS, Programs())
+    state.sessions = sessions
+    state.foreign = foreign
     state.leases.replace(leases)
     state.versions.clear()
     state.versions.update(versions)
@@ -82,7 +84,9 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Values:
     if head[1] not in (EXACT, RECORDED, TRACKED):
         raise NewerFormat(f"the state has version {head[1]}; this program reads up to {TRACKED}", path="snapshot")
     chunks = chain((head[2:],), rest)
-    return read_values(state, [*chunks] if head[1] == EXACT else chunks, Programs(), {} if head[1] == EXACT else None)
+    if head[1] == EXACT:
+        return read_values(state, [*chunks], Programs(), renames={})  # a renamed class makes it read the chunks again
+    return read_values(state, chunks, Programs(), renames=None)
 
 
 def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Values:
@@ -117,9 +121,7 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
             values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
         elif name.startswith("-") or _is_own(state, name, described, programs, reader):
             if renames is not None:
-                shapes = {found.shape for found, _ in reader.foreign if isinstance(found.shape, Shape)}
-                later = {str(shape.name): cls for shape in shapes if shape.name not in renames and (cls := renamed(shape))}
-                if later:
+                if later := _new_renames(reader, renames, renamed):
                     return read_values(state, chunks, programs, renames | later)
                 value = _without_lost_classes(state, name, value, reader)
             values[name] = _adapted(state, name, described, value, reader.foreign)
@@ -127,6 +129,16 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
             foreign[name] = described, value
         reader.foreign.clear()
     return values, foreign
+
+
+def _new_renames(reader: Reader, renames: dict[str, Any], renamed: Callable[[Shape], Any]) -> dict[str, Any]:
+    """Return the successors that are now known for the classes which `reader` could not find."""
+    shapes = {found.shape for found, _ in reader.foreign if isinstance(found.shape, Shape)}
+    successors = {}
+    for shape in shapes:
+        if shape.name not in renames and (cls := renamed(shape)):
+            successors[str(shape.name)] = cls
+    return successors
 
 
 def _is_own(state: State, name: str, described: str, programs: Programs, reader: Reader) -> bool:
@@ -182,7 +194,10 @@ def _read_version_2(state: State, plain: dict[str, Any]) -> _Values:
     values = {name: _converted(state, name, value) for name, value in plain.items() if name in state.types}
     known = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
     foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in known}
-    return {**values, VERSIONS: versions, **({SESSIONS: plain[SESSIONS]} if SESSIONS in plain else {})}, foreign
+    values[VERSIONS] = versions
+    if SESSIONS in plain:
+        values[SESSIONS] = plain[SESSIONS]
+    return values, foreign
 
 
 def _converted(state: State, name: str, plain: Any) -> Any:

@@ -123,19 +123,25 @@ def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
         return iter(writer.finish())
     # The results are left out, as they depend on the version of the class that computed them.
     sessions = msgspec.msgpack.encode([(*head, [*kept]) for *head, kept in msgspec.msgpack.decode(sessions)])
-    return digest_lines({name: Frozen(value) for name, value in (_own(state, sessions) | state.declared()).items()}, parts)
+    values = _own(state, sessions) | state.declared()
+    return digest_lines({name: Frozen(value) for name, value in values.items()}, parts)
 
 
 def _own(state: State, sessions: bytes) -> dict[str, Any]:
     """Return the parts of the state that are not attributes."""
     own = {VERSIONS: tuple(sorted(state.versions.items())), SESSIONS: sessions}
-    recorded = {PROGRAMS: state.programs, LEASES: state.leases.recorded} if state.is_recorded else {}
-    return own | {name: msgspec.msgpack.encode(value) for name, value in recorded.items()}
+    if state.is_recorded:
+        own[PROGRAMS] = msgspec.msgpack.encode(state.programs)
+        own[LEASES] = msgspec.msgpack.encode(state.leases.recorded)
+    return own
 
 
 def write_values(state: State, writer: Writer, values: dict[str, Any], *, with_types: bool) -> None:
     for name, value in values.items():
-        described = attributes.describe(state.types[name]) if name in state.types else state.foreign.get(name, ("",))[0]
+        if name in state.types:
+            described = attributes.describe(state.types[name])
+        else:
+            described, _ = state.foreign.get(name, ("", None))
         writer.write(name)
         writer.write(described if with_types else "")
         try:

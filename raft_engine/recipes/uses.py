@@ -83,14 +83,27 @@ def _receivers(member: Any) -> list[tuple[Any, str]]:
         with contextlib.suppress(Exception):  # the file may be missing, or a deploy may have replaced it
             source = textwrap.dedent(inspect.getsource(function)) if isinstance(function, FunctionType) else ""
             for call in (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call)):
-                callee: Any = inspect.getmodule(function)
-                for part in ast.unparse(call.func).split("."):
-                    callee = inspect.getattr_static(callee, part, None)
-                parameters = inspect.signature(callee).parameters if type(callee) is FunctionType else ()
-                passed = [*zip(parameters, call.args, strict=False), *((word.arg, word.value) for word in call.keywords)]
-                names = [str(name) for name, value in passed if name in parameters and ast.unparse(value) == own]
-                found += [(callee, name) for name in names if (callee, name) not in found]
+                callee = _called_function(call, inspect.getmodule(function))
+                if callee is not None:
+                    names = _parameters_given(own, call, callee)
+                    found += [(callee, name) for name in names if (callee, name) not in found]
     return found
+
+
+def _called_function(call: ast.Call, module: object) -> FunctionType | None:
+    """Return the function that a call such as `helpers.count(…)` names in a module, or None."""
+    callee = module
+    for part in ast.unparse(call.func).split("."):
+        callee = inspect.getattr_static(callee, part, None)
+    return callee if type(callee) is FunctionType else None
+
+
+def _parameters_given(variable: str, call: ast.Call, callee: FunctionType) -> list[str]:
+    """Return the parameters of `callee` to which a call passes this variable."""
+    parameters = inspect.signature(callee).parameters
+    by_position = zip(parameters, call.args, strict=False)
+    by_name = ((word.arg, word.value) for word in call.keywords)
+    return [str(name) for name, value in (*by_position, *by_name) if name in parameters and ast.unparse(value) == variable]
 
 
 def _note_uses(steps: list[dis.Instruction], own: str, uses: Uses) -> Iterator[str]:
@@ -108,7 +121,10 @@ def _note_uses(steps: list[dis.Instruction], own: str, uses: Uses) -> Iterator[s
             uses.own_read.add(step.argval)
             if not _only_reads(steps, at + 1):
                 uses.opened.add(step.argval)
-            (written if _only_fills(steps, at + 1) else read).add(place)
+            if _only_fills(steps, at + 1):
+                written.add(place)
+            else:
+                read.add(place)
         if step.opname in (*_STORES, *_LOADS, "LOAD_SUPER_ATTR"):
             yield step.argval
     uses.consulted.update(name for name, _ in read - written)
@@ -175,7 +191,9 @@ def _instructions(member: Any, depth: int = 4) -> Iterator[dis.Instruction]:
         yield from (*_instructions(member.fget), *_instructions(member.fset))
     elif isinstance(member, FunctionType):
         yield from _instructions(inspect.unwrap(member).__code__)
-        for cell in member.__closure__ or () if depth else ():  # a decorator without functools.wraps
+        if not depth:
+            return
+        for cell in member.__closure__ or ():  # a decorator without functools.wraps
             with contextlib.suppress(ValueError):  # the cell is empty
                 if isinstance(cell.cell_contents, FunctionType):
                     yield from _instructions(cell.cell_contents, depth - 1)

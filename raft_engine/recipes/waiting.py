@@ -168,7 +168,8 @@ class Place:
                 del self._lines.by_topic[self._topic]
             if first is None or first.is_first:
                 return
-            first.is_first, first.renewed_at = True, max(first.renewed_at, self.renewed_at)
+            first.renewed_at = max(first.renewed_at, self.renewed_at)
+            first.is_first = True
         first.signal.set()
 
     def __enter__(self) -> Self:

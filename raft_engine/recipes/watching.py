@@ -139,13 +139,15 @@ class Changes(Generic[R]):
         try:
             self._signal = self._client.style.signal()
             while not self._is_closed and (reply := await self._retried_reply(self._signal)) is not None:
-                if (found := fingerprint(reply.value)) != self._fingerprint:
-                    decode = functools.partial(self._decode, reply)
-                    value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
-                    self._fingerprint = found
-                    if content != self._content:
-                        self._content = content
-                        return value
+                found = fingerprint(reply.value)
+                if found == self._fingerprint:
+                    continue
+                decode = functools.partial(self._decode, reply)
+                value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
+                self._fingerprint = found
+                if content != self._content:
+                    self._content = content
+                    return value
             raise StopAsyncIteration
         finally:
             self._signal = None

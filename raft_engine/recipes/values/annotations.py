@@ -53,7 +53,9 @@ def classes_in(annotation: Any, depth: int = ANNOTATION_DEPTH) -> Iterator[type]
     origin = get_origin(annotation) or annotation
     if isinstance(origin, type):
         yield origin
-    for argument in get_args(annotation) if depth else ():
+    if not depth:
+        return
+    for argument in get_args(annotation):
         yield from classes_in(type(argument) if origin is Literal else argument, depth - 1)
 
 
@@ -70,10 +72,11 @@ def mentioned_by(cls: Any, *, with_constructor: bool = True) -> list[type]:
     Args:
         with_constructor: Whether the parameters of an ordinary class count.
     """
-    annotations = [info.annotation for info in model_fields(cls).values()] or [
-        *hints_of(cls).values(),
-        *(hints_of(cls.__init__).values() if with_constructor and not is_record(cls) else ()),
-    ]
+    annotations = [info.annotation for info in model_fields(cls).values()]
+    if not annotations:
+        annotations = [*hints_of(cls).values()]
+        if with_constructor and not is_record(cls):
+            annotations += hints_of(cls.__init__).values()
     subclasses: list[type] = type.__subclasses__(cls)
     # `dataclass(slots=True)` replaces a class, and the original class stays until it is collected.
     latest = {(found.__module__, found.__qualname__): found for found in subclasses if TWIN not in vars(found)}

@@ -110,7 +110,8 @@ class _Walk:
         options = sorted(get_args(union), key=lambda it: (not _is_instance(value, bare(it)), bool(model_fields(bare(it)))))
         role = self._role
         converted = list[Any]()
-        self._role = Role.ARGUMENT if role is Role.RESULT and not _is_instance(value, bare(options[0])) else role
+        if role is Role.RESULT and not _is_instance(value, bare(options[0])):
+            self._role = Role.ARGUMENT  # an option that does not fit must raise, so that the next one is tried
         try:
             for option in options:
                 if converted and not _is_instance(value, bare(option)):
@@ -136,7 +137,7 @@ class _Walk:
                     return found
         return [*map(self.visit, found, repeat(annotation))]
 
-    def _fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:
+    def _fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:  # noqa: C901 (one case a kind of annotation)
         """Return True only if `visit` would change none of these parts of a result. This decides
         once for each type, and returns False in case of doubt.
 
@@ -159,8 +160,10 @@ class _Walk:
             return any(_is_instance(values[0], bare(it)) and self._fit(values, it, *outer) for it in arguments)
         if cls is Literal:
             return all(_is_instance(value, annotation) for value in {*values})
-        if not isinstance(cls, type) or annotation in outer or not _is_instance(values[0], cls):
-            return not isinstance(cls, type)
+        if not isinstance(cls, type):
+            return True
+        if annotation in outer or not _is_instance(values[0], cls):
+            return False
         # Like `_object`, look into a shared object only once.
         distinct = dict(zip(map(id, values), values, strict=True))
         objects = distinct if declared_fields(*types) else {}
@@ -168,7 +171,8 @@ class _Walk:
             is_same = all(self._objects[address] is objects.pop(address) for address in known)
             return is_same and self._fit([*objects.values()], annotation, *outer)
         columns = _columns([*distinct.values()], cls, arguments)
-        if all_fit := all(self._fit(column, inner, annotation, *outer) for column, inner in columns):
+        all_fit = all(self._fit(column, inner, annotation, *outer) for column, inner in columns)
+        if all_fit:
             self._objects.update(objects)
         return all_fit
 
@@ -182,7 +186,7 @@ class _Walk:
             new = [*map(self.visit, old, arguments)]
         else:
             new = self._items(old, arguments[0] if arguments else Any)
-        if cls not in SEQUENCES:
+        if cls not in SEQUENCES:  # an abstract collection
             cls = next((option for option in (type(value), list) if option in SEQUENCES and issubclass(option, cls)), set)
         is_kind = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
         if is_kind and all(map(is_, old, new)):
@@ -224,7 +228,8 @@ class _Walk:
             hints = hints_of(cls)
             items = [*map(self.visit, value, (hints.get(name, Any) for name in cls._fields))]
             return value if all(map(is_, value, items)) else tuple.__new__(cls, items)
-        self._objects[id(value)], changes = value, {}
+        self._objects[id(value)] = value
+        changes = {}
         for name, field in declared_fields(cls).items():
             old = getattr(value, name)
             if (type(old) is field.annotation and field.annotation in SCALARS) or old is field.default:
@@ -236,10 +241,9 @@ class _Walk:
                 changes[name] = new
         if changes:
             changed = self._objects[id(value)] = copy.copy(value)
+            store = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
             for name, new in changes.items():
-                (msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__)(
-                    changed, name, new
-                )
+                store(changed, name, new)
         return self._objects[id(value)]
 
 
@@ -271,8 +275,10 @@ def _is_instance(value: object, annotation: Any) -> bool:
     cls = get_origin(annotation) or annotation
     if cls is Literal:
         return any(type(value) is type(option) and value == option for option in get_args(annotation))
-    if not isinstance(cls, type) or cls is Any or is_typeddict(cls):
-        return is_typeddict(cls) and isinstance(value, dict)
+    if not isinstance(cls, type) or cls is Any:
+        return False
+    if is_typeddict(cls):
+        return isinstance(value, dict)
     if cls in KINDS or cls in SCALARS:
         return type(value) is cls
     return cls in type(value).__mro__ or (kind_of(cls) is None and isinstance(value, cls))

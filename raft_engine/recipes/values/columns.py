@@ -66,7 +66,8 @@ class ColumnWriter(Writer):
     def _add_slice(self, part: list[Any]) -> bool:
         if super()._add_slice(part):
             return True
-        if has_rows := len(part) >= ROWS_MIN * len({*map(type, part)}):
+        has_rows = len(part) >= ROWS_MIN * len({*map(type, part)})
+        if has_rows:
             self._tokens.append((COLUMN, self._column(part, LEVELS_MAX)))
         return has_rows
 
@@ -83,7 +84,8 @@ class ColumnWriter(Writer):
         if kind is None or kind is kinds.PATTERN or cls is Foreign or not levels:
             raise ValueError("a value has no form as a column")
         dicts = [value.__dict__ for value in values] if kinds.layout_of(cls) and hasattr(values[0], "__dict__") else []
-        if dicts and countOf(map(tuple, dicts), (*dicts[0],)) < len(dicts):
+        differ_in_names = dicts and countOf(map(tuple, dicts), tuple(dicts[0])) < len(dicts)
+        if differ_in_names:
             return self._grouped(values, [*map(tuple, dicts)], levels)
         if kinds.has_identity(cls):
             self._note([*map(id, values)])
@@ -99,13 +101,18 @@ class ColumnWriter(Writer):
         groups = defaultdict(list)
         for key, value in zip(keys, values, strict=True):
             groups[key].append(value)
-        counters = dict(zip(groups, map(count, accumulate(map(len, groups.values()), initial=0)), strict=False))
-        return PICKED, [next(counters[key]) for key in keys], [self._column(group, levels) for group in groups.values()]
+        starts = accumulate(map(len, groups.values()), initial=0)
+        counters = dict(zip(groups, map(count, starts), strict=False))
+        positions = [next(counters[key]) for key in keys]
+        return PICKED, positions, [self._column(group, levels) for group in groups.values()]
 
     def _objects(self, cls: Any, kind: Kind, values: list[Any], dicts: list[Any], levels: int) -> tuple[Any, ...]:
         """Encode objects that have the same class and the same names in their `dicts`, if any."""
         slots = {name: [*map(attrgetter(name), values)] for name in slots_of(cls)}  # an empty slot raises an error
-        fields = {it: [row[it] for row in dicts] if dicts and it in dicts[0] else slots[it] for it in fields_of(values[0])}
+        fields = {}
+        for name in fields_of(values[0]):
+            is_in_dict = dicts and name in dicts[0]
+            fields[name] = [row[name] for row in dicts] if is_in_dict else slots[name]
         shapes = self._shapes_of(cls, kind, values, fields)
         columns = [*fields.values()]
         if cls is datetime and {type(value.tzinfo) for value in values} <= {NoneType, timezone, ZoneInfo}:
@@ -145,7 +152,8 @@ class ColumnReader(Reader):
             return super()._other(token)
         numbered = self._count
         values = self._column(*token[1])
-        self._count, self.has_columns = numbered, True  # objects in columns have no numbers
+        self._count = numbered  # objects in columns have no numbers
+        self.has_columns = True
         return values
 
     def _column(self, form: int, items: list[Any], inner: Iterable[Any] = (), lengths: Iterable[int] = ()) -> list[Any]:
@@ -156,26 +164,30 @@ class ColumnReader(Reader):
             return [*map([*chain.from_iterable(columns)].__getitem__, items)]
         if form == RAGGED and [*map(len, columns)] == [sum(lengths)] and min(lengths) >= 0:
             rows = (columns[0][start:end] for start, end in pairwise(accumulate(lengths, initial=0)))
-        elif form != TABLE or any(len(column) != len(items) for column in columns):
-            raise ValueError("a column has an unknown form or a wrong length")
-        elif not any(self.shapes[shape].dropped for shape in {*items}) and (built := _built(self.shapes[items[0]], columns)):
-            return built
-        else:
+        elif form == TABLE and all(len(column) == len(items) for column in columns):
+            drops_fields = any(self.shapes[shape].dropped for shape in {*items})
+            if not drops_fields and (built := _built(self.shapes[items[0]], columns)):
+                return built
             rows = (row for _, *row in zip(items, *columns, strict=True))
+        else:
+            raise ValueError("a column has an unknown form or a wrong length")
         return [self._complete(*self._empty(shape), row) for shape, row in zip(items, rows, strict=True)]
 
 
 def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
     """Return the objects of a table, or None if they have to be built one by one, for example to get defaults."""
     cls = shape.cls
-    if cls is None or not columns or declared_fields(cls).keys() - shape.fields or vars(cls).get("__private_attributes__"):
+    if cls is None or not columns:
+        return None
+    needs_defaults = declared_fields(cls).keys() - shape.fields or vars(cls).get("__private_attributes__")
+    if needs_defaults:
         return None
     if shape.kind is OBJECT:
         values: list[Any] = [*map(object.__new__, repeat(cls, len(columns[0])))]
         dicts = [value.__dict__ for value in values] if cls.__dictoffset__ else []
         for name, column in zip(shape.fields, columns, strict=True):
             store, targets = (object.__setattr__, values) if name in slots_of(cls) else (setitem, dicts)
-            deque(map(store, targets, repeat(name), column), maxlen=0)
+            deque(map(store, targets, repeat(name), column), maxlen=0)  # runs the loop in C
         return values
     if shape.kind.name == "tuple" and not shape.fields and len(getattr(cls, "_fields", columns)) == len(columns):
         return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]

@@ -87,7 +87,9 @@ class Frozen:
                 cyclic.append(item)
         for _ in range(CYCLE_DEPTH):
             self._hashes |= {id(item): self._hash(item) for item in cyclic}
-        return self._hash_all(chain([self._token(self._root)], in_order({self._hashes[id(item)] for item in cyclic}))).hex()
+        root = self._token(self._root)
+        of_cycles = {self._hashes[id(item)] for item in cyclic}
+        return self._hash_all(chain([root], in_order(of_cycles))).hex()
 
     def _children(self, item: object) -> Iterator[Any]:
         copy = self._contents[id(item)]
@@ -117,7 +119,9 @@ class Frozen:
         cls = type(item)
         if cls in SCALARS:
             return item if length_hint(item) < LONG else ["long", sha256(frame_of([item])).digest()]
-        return [cls.__name__, *map(self._token, KINDS[cls].parts(item))] if cls in _LEAVES else [self._hashes.get(id(item))]
+        if cls in _LEAVES:
+            return [cls.__name__, *map(self._token, KINDS[cls].parts(item))]
+        return [self._hashes.get(id(item))]
 
     def _hash_all(self, tokens: Iterator[Any]) -> bytes:
         found = sha256()
@@ -139,9 +143,14 @@ def _copier(cls: type) -> Callable[[Any], Contents]:
     if cls in (list, tuple, set, frozenset):
         return tuple
     if kind in (OBJECT, STRUCT):
-        return (lambda item: item.__dict__.copy()) if cls.__dictoffset__ and not any(layout or ()) else _fields
+        has_only_dict = cls.__dictoffset__ and not any(layout or ())  # neither slots nor cached properties
+        if has_only_dict:
+            return lambda item: item.__dict__.copy()
+        return _fields
     parts = frozenset if kind.parts is in_order else kind.parts  # a set is sorted later
-    return lambda item: (sorted(_fields(item).items()), *parts(item)) if layout else (*parts(item),)
+    if layout:
+        return lambda item: (sorted(_fields(item).items()), *parts(item))
+    return lambda item: (*parts(item),)
 
 
 def _fields(item: object) -> dict[str, Any]:

@@ -175,7 +175,10 @@ def are_plain(level: list[Any], seen: set[int], depth_max: int, width_max: float
         containers = [item for item in level if type(item) not in SCALARS]
         expected = len(seen) + len(containers)
         seen.update(map(id, containers))
-        if len(seen) < expected or len(level := gc.get_referents(*containers)) > width_max:
+        if len(seen) < expected:  # a container occurs twice
+            return False
+        level = gc.get_referents(*containers)
+        if len(level) > width_max:
             return False
     return False
 
@@ -269,7 +272,9 @@ class Writer:
         if value.shape.has_identity and self._is_repeated(value):
             return None
         shape = self._shapes.get((value.shape,))
-        return self._open(self._define((value.shape,), value.shape) if shape is None else shape, iter(value.parts))
+        if shape is None:
+            shape = self._define((value.shape,), value.shape)
+        return self._open(shape, iter(value.parts))
 
     def _is_repeated(self, value: object) -> bool:
         """Give an object a number. If the object already has one, add a token that refers to it and
@@ -484,30 +489,36 @@ class Reader:
 
     def _with_class(self, shape: Shape) -> Shape:
         """Find the class to use for the objects of a shape."""
-        cls: Any = self._names.find(shape.name or shape.kind.name) or (shape.name and self._renamed(shape))
+        cls: Any = self._names.find(shape.name or shape.kind.name)
+        if not cls and shape.name:
+            cls = self._renamed(shape)
         kind = kind_of(cls) if isinstance(cls, type) else None
         if kind is not shape.kind and {kind, shape.kind} != {OBJECT, STRUCT}:
             shape.problem = f"the application no longer has the class {shape.name or shape.kind.name}"
             return shape
         assert kind is not None, "it equals a kind"
-        if shape.name is not None:
-            declared = declared_fields(cls)
-            slots = slots_of(cls)
-            marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
-            unknown = [name for name in shape.fields if name not in declared and name not in slots]
-            has_place = kind is not STRUCT and cls.__dictoffset__ != 0
-            shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_place)
-            if not self._is_lenient and (lost := [name for name in shape.dropped if marks[name] != DEFAULT]):
-                shape.problem = f"{cls.__name__} no longer has the field {lost[0]}, which holds data"
-                if not self._is_old:
-                    return shape
-                warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
-            shape.is_simple = (
-                kind is OBJECT and not (slots or shape.dropped) and has_place and declared.keys() <= marks.keys()
-            )
-        shape.cls = cls
-        shape.kind = kind
+        if shape.name is None or self._takes_fields(cls, kind, shape):
+            shape.cls = cls
+            shape.kind = kind
         return shape
+
+    def _takes_fields(self, cls: Any, kind: Kind, shape: Shape) -> bool:
+        """Return whether a class of the application may hold the fields of a shape, and note in the shape how."""
+        declared = declared_fields(cls)
+        slots = slots_of(cls)
+        marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
+        unknown = [name for name in shape.fields if name not in declared and name not in slots]
+        has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
+        shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
+        lost = [name for name in shape.dropped if marks[name] != DEFAULT]
+        if lost and not self._is_lenient:
+            shape.problem = f"{cls.__name__} no longer has the field {lost[0]}, which holds data"
+            if not self._is_old:
+                return False
+            warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
+        has_only_dict = kind is OBJECT and has_dict and not slots
+        shape.is_simple = has_only_dict and not shape.dropped and declared.keys() <= marks.keys()
+        return True
 
     def _empty(self, shape_number: int) -> tuple[Shape, Any, int | None]:
         """Begin a value. Return its shape, the empty object if there can be one, and its number."""
@@ -549,7 +560,9 @@ class Reader:
             return value
         value.update(zip(shape.fields, parts, strict=False))
         rest = parts[len(shape.fields) :]
-        return rest[-1] if shape.kind is ENUM or shape.kind.name in ("str", "int") else tuple(rest) if rest else value
+        if shape.kind is ENUM or shape.kind.name in ("str", "int"):
+            return rest[-1]
+        return tuple(rest) if rest else value
 
 
 def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:

@@ -109,9 +109,12 @@ def marks_of(cls: type, fields: dict[str, Any]) -> str:
     marks = ""
     for name, value in fields.items():
         field = declared.get(name)
-        marks += (
-            EXTRA if field is None else DEFAULT if type(value) is type(field.default) and value == field.default else NEEDED
-        )
+        if field is None:
+            marks += EXTRA
+        elif type(value) is type(field.default) and value == field.default:
+            marks += DEFAULT
+        else:
+            marks += NEEDED
     return marks
 
 
@@ -135,7 +138,8 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
     for name, field in declared.items():
         if name not in fields and field.default is NO_DEFAULT:
             problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
-            if not is_old or (field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))):
+            is_required = field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))
+            if is_required or not is_old:
                 raise ValueError(problem)
             warn_once(cls, f"{problem}, or else its value may be missing or differ between the nodes")
         if name in fields:

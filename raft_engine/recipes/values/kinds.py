@@ -108,7 +108,9 @@ def rank(value: Any) -> tuple[str, Any]:
     """Return a key by which any two values can be sorted."""
     cls: type = type(value)
     if cls in SCALARS:
-        return ("nan", 0) if value != value else (cls.__name__, 0 if value is None else value)  # noqa: PLR0124
+        if value != value:  # noqa: PLR0124
+            return "nan", 0
+        return cls.__name__, 0 if value is None else value
     if isinstance(value, type | FunctionType):
         return "type", value.__qualname__
     kind = kind_of(cls)
@@ -267,8 +269,10 @@ def kind_of(cls: type) -> Kind | None:
         return KINDS[cls]
     if issubclass(cls, ServedMachine):  # a value that refers back to its state machine
         return None
-    if cls is re.Pattern or (cls.__module__.startswith("pydantic_core") and cls.__name__ in ("Url", "MultiHostUrl")):
-        return PATTERN if cls is re.Pattern else URL
+    if cls is re.Pattern:
+        return PATTERN
+    if cls.__module__.startswith("pydantic_core") and cls.__name__ in ("Url", "MultiHostUrl"):
+        return URL
     if issubclass(cls, Enum):
         return ENUM
     if issubclass(cls, msgspec.Struct):
@@ -308,7 +312,8 @@ def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
 
 def slots_of(cls: type) -> tuple[str, ...]:
     """Return the fields of a class that are not stored in a `__dict__`."""
-    return (layout_of(cls) or ((), None))[0]
+    layout = layout_of(cls)
+    return () if layout is None else layout[0]
 
 
 def fields_of(value: Any) -> dict[str, Any]:

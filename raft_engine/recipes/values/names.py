@@ -59,7 +59,8 @@ class Names:
         self.modules = [*dict.fromkeys(base.__module__ for base in bases if is_version_3 or not _is_engines(base))]
         self._add_annotations(owner)
         for (_, method), (_, member) in zip(methods, members, strict=True):
-            if isinstance(method, FunctionType) and (is_version_3 or method is not member or not _is_engines(method)):
+            is_command_or_query = method is not member
+            if isinstance(method, FunctionType) and (is_version_3 or is_command_or_query or not _is_engines(method)):
                 self._add_annotations(method)
         for module in self.modules:
             self._add_module(module, members)
@@ -119,7 +120,8 @@ class Names:
 
     def _add(self, name: str, key: object, found: object) -> None:
         if key not in self._names and name not in self._by_name:
-            self._names[key], self._by_name[name] = name, found
+            self._names[key] = name
+            self._by_name[name] = found
 
     def given_name(self, cls: type) -> str | None:
         """Return the name of one of `classes`, else None."""

@@ -126,7 +126,8 @@ def _size(container: Any) -> int:
         size += len(found)
         if size > SLICE:
             break
-        todo += [item for item in (found.values() if isinstance(found, dict) else found) if isinstance(item, _CONTAINERS)]
+        items = found.values() if isinstance(found, dict) else found
+        todo += [item for item in items if isinstance(item, _CONTAINERS)]
     return size
 
 
