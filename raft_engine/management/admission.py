@@ -153,7 +153,9 @@ class Admission:
         crowded = {host for host, count in hosts.items() if count > len(self._clients) * HOST_PART_MAX}
         for client in self._clients:
             since = client.idle_since
-            if since <= now - (min(SILENT_S, IDLE_S) if client.is_silent or client.host in crowded else IDLE_S):
+            is_suspect = client.is_silent or client.host in crowded
+            allowed_s = min(SILENT_S, IDLE_S) if is_suspect else IDLE_S
+            if since <= now - allowed_s:
                 yield client, since
 
     def _warn(self, most: int, descriptors: int) -> None:

@@ -123,7 +123,8 @@ class ManagementApp:
         state.fields = plain.fields
         state.route = endpoint.path
         state.role = endpoint.role
-        state.is_known, state.is_read = True, endpoint.role is Role.READ
+        state.is_known = True
+        state.is_read = endpoint.role is Role.READ
         self._open.add(scope, send)
         try:
             context.bodies.take(len(plain.body))
@@ -167,8 +168,12 @@ class ManagementApp:
         """Replace the address of a trusted proxy with that of its client."""
         peer = scope.get("client")
         trusted = self.context.node.security.trusted_proxies
-        if peer and trusted and (client := client_address(peer[0], forwarded_for, trusted)) != peer[0]:
-            state_of(scope).proxy, scope["client"] = peer[0], (client, 0)
+        if not (peer and trusted):
+            return
+        client = client_address(peer[0], forwarded_for, trusted)
+        if client != peer[0]:
+            state_of(scope).proxy = peer[0]
+            scope["client"] = (client, 0)
 
     async def _end_revoked(self, scope: Scope, send: Send, problem: ProblemError) -> None:
         """Finish a request that was cancelled because its client has lost access."""
@@ -250,9 +255,7 @@ class ManagementApp:
         return ProblemError("not_found", "there is no such path", hint="GET /openapi.json lists all paths")
 
     async def _reply_problem(self, scope: Scope, send: Send, problem: ProblemError) -> None:
-        if scope["method"] == "OPTIONS" and (
-            problem.code == "method_not_allowed" or (problem.code == "not_found" and scope["raw_path"] in _WHOLE_SERVER)
-        ):
+        if scope["method"] == "OPTIONS" and _lists_methods(problem, scope["raw_path"]):
             await self.reply(scope, send, Reply(204, headers=problem.headers), self.context.standing())
             return
         if problem.code in REFUSALS:
@@ -332,6 +335,11 @@ class _Row:
         if self.endpoint.is_logged(call.body):
             state_of(scope).change = await call.context.node.audit.begin(scope, caller, call.body)
         return await self.endpoint.handle(call)
+
+
+def _lists_methods(problem: ProblemError, raw_path: bytes) -> bool:
+    """Return whether a problem only means that no handler answers OPTIONS for an existing path, or for the server."""
+    return problem.code == "method_not_allowed" or (problem.code == "not_found" and raw_path in _WHOLE_SERVER)
 
 
 def _leaves_body(scope: Scope) -> bool:

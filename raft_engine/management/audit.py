@@ -132,9 +132,10 @@ class AuditLog:
         """Write a line if the reloaded files have changed who may use this endpoint."""
         old = set(before.tokens)
         new = set(now.tokens)
-        refuse = sorted((now.tls.refuse if now.tls else frozenset()) - (before.tls.refuse if before.tls else frozenset()))
+        refuse = sorted(_refused_certificates(now) - _refused_certificates(before))
         if old != new or refuse:
-            granted, revoked = (sorted(f"{one.role} {one.name}" for one in some) for some in (new - old, old - new))
+            granted = sorted(f"{one.role} {one.name}" for one in new - old)
+            revoked = sorted(f"{one.role} {one.name}" for one in old - new)
             self._writing.start(self._write(event="access", granted=granted, revoked=revoked, refuse=refuse))
 
     def note(self, event: str, **facts: object) -> None:
@@ -198,7 +199,8 @@ class AuditLog:
             self.dropped += 1
             return False
         appending = self._writing.start(self._append(line))
-        if (await asyncio.wait([appending], timeout=WRITE_S))[0]:
+        done, _ = await asyncio.wait([appending], timeout=WRITE_S)
+        if done:
             return appending.result()
         self._warn("the disk has not responded for one second")
         return False
@@ -221,6 +223,10 @@ class AuditLog:
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)
+
+
+def _refused_certificates(security: Security) -> frozenset[str]:
+    return security.tls.refuse if security.tls else frozenset()
 
 
 def _address_of(scope: Scope) -> str:

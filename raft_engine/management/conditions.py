@@ -44,7 +44,9 @@ class Preconditions(msgspec.Struct, frozen=True):
     def none_match(self, tag: bytes | None) -> bool:
         """Return whether If-None-Match accepts the tag."""
         known = self.if_none_match
-        return known is None or tag is None or not (known.is_any or tag in known.strong or tag in known.weak)
+        if known is None or tag is None:
+            return True
+        return not (known.is_any or tag in known.strong or tag in known.weak)
 
     def allow(self, revision: int | None) -> bool:
         """Return whether a key at `revision` may be written. A revision of None means that the key
@@ -102,7 +104,12 @@ def _tags(value: bytes | None, name: str) -> Tags | None:
     at = 0
     while element := _ELEMENT.match(value, at):
         at = element.end()
-        (weak if element[1] else strong).add(element[2] if element[3] is None else element[3])
+        is_weak, quoted, unquoted = element.groups()
+        tag = quoted if unquoted is None else unquoted
+        if is_weak:
+            weak.add(tag)
+        else:
+            strong.add(tag)
     if value[at:].strip(b" \t,") or not (strong or weak):
         raise malformed(f"{name} is neither * nor a list of entity tags", 'send the ETag of a GET, as in "3"')
     return Tags(False, frozenset(strong), frozenset(weak))

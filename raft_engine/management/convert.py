@@ -135,15 +135,24 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()} or UNSET,
         stalled_members=metrics.stalled_members if metrics.waiting_ms else UNSET,
         sync_ms=UNSET if node.raft is None else _if_measured(median(node.raft.counters.log_syncs.latest_ms)),
-        replication=UNSET
-        if metrics.replication is None
-        else {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())},
+        replication=_replication_bodies(metrics),
     )
+
+
+def _replication_bodies(metrics: RaftMetrics) -> dict[int, schema.ReplicationBody] | UnsetType:
+    if metrics.replication is None:
+        return UNSET
+    return {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())}
 
 
 def _scrub_body(found: Comparison) -> schema.ScrubBody:
     return schema.ScrubBody(
-        utc(found.finished_at), found.index, [*found.equal], [*found.differing], [*found.not_comparable], [*found.missing]
+        finished_at=utc(found.finished_at),
+        index=found.index,
+        equal=list(found.equal),
+        differing=list(found.differing),
+        not_comparable=list(found.not_comparable),
+        missing=list(found.missing),
     )
 
 
@@ -209,7 +218,8 @@ def action_reply(
 
 
 def barrier_reply(outcome: BarrierOutcome) -> schema.BarrierReply:
-    return schema.BarrierReply(schema.LogIdBody(*msgspec.structs.astuple(outcome.log_id)), sorted(outcome.acked_by))
+    log_id = outcome.log_id
+    return schema.BarrierReply(schema.LogIdBody(log_id.term, log_id.node_id, log_id.index), sorted(outcome.acked_by))
 
 
 def _plain(value: object) -> object:

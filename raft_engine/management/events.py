@@ -71,7 +71,9 @@ class EventLog:
         process.
         """
         era, _, number = (last_id or "").rpartition("-")
-        return int(number) if era == self._era and number.isdecimal() and int(number) <= self._count else None
+        if era != self._era or not number.isdecimal():
+            return None
+        return int(number) if int(number) <= self._count else None
 
     def _is_gone(self, seen: int) -> bool:
         return self._count - seen > len(self._kept)
@@ -129,7 +131,8 @@ def differences(before: dict[str, Any], now: dict[str, Any]) -> Iterator[Event]:
         if before[key] != now[key]:
             yield kind, {"upto": now[key]}
     yield from _per_target(before, now, "revert", lambda target: {"armed": target["revert_armed"]})
-    old, new = ([*map(_name, status["alarms"])] for status in (before, now))
+    old = [_name(alarm) for alarm in before["alarms"]]
+    new = [_name(alarm) for alarm in now["alarms"]]
     for alarm in now["alarms"]:
         if _name(alarm) not in old:
             yield "alarm", {"raised": True, **alarm}
@@ -148,7 +151,8 @@ def _per_target(
     old = before.get("replication") or {}
     new = now.get("replication") or {}
     for node_id, target in new.items():
-        if node_id not in old or look(old[node_id]) != look(target):
-            shown = look(target)
-            if node_id in old or any(value not in {False, None} for value in shown.values()):
-                yield kind, {"node": int(node_id), **shown}
+        shown = look(target)
+        is_blank = all(value in {False, None} for value in shown.values())
+        is_news = shown != look(old[node_id]) if node_id in old else not is_blank
+        if is_news:
+            yield kind, {"node": int(node_id), **shown}

@@ -121,9 +121,8 @@ def take_forwarded(
 def _for_sending(outcome: WriteOutcome | Refusal) -> WriteOutcome | Refusal:
     if isinstance(outcome, WriteOutcome):
         result = outcome.result
-        return WriteOutcome(
-            outcome.log_id, EncodedResult(_encode(result.detail if isinstance(result, BadCommand) else result))
-        )
+        sent = result.detail if isinstance(result, BadCommand) else result
+        return WriteOutcome(outcome.log_id, EncodedResult(_encode(sent)))
     if outcome.code is RefusalCode.SHUTTING_DOWN:  # the write is in no log, so the next leader may take it
         return Refusal(RefusalCode.NO_LEADER, outcome.detail)
     return outcome

@@ -55,9 +55,12 @@ class MountedApp:
         async def send_here(message: Any) -> None:
             await send(message)
 
+        # The application runs on the engine's loop, but the server's `receive` and `send` belong to this one.
         await self._home.run(
             lambda: self._app(
-                _below_root(scope), lambda: here.run(receive_here), lambda message: here.run(lambda: send_here(message))
+                _below_root(scope),
+                lambda: here.run(receive_here),
+                lambda message: here.run(lambda: send_here(message)),
             )
         )
 

@@ -23,7 +23,8 @@ _FILES: Final = Path(__file__).parent / "page_files"
 @cache
 def page() -> Reply:
     """Return the page, with a policy that lets the browser run this script only."""
-    style, script = ((_FILES / name).read_text("utf-8") for name in ("page.css", "page.js"))
+    style = (_FILES / "page.css").read_text("utf-8")
+    script = (_FILES / "page.js").read_text("utf-8")
     html = (_FILES / "page.html").read_text("utf-8").replace("{{style}}", style).replace("{{script}}", script)
     policy = (
         f"default-src 'none'; style-src '{_hash(style)}'; script-src '{_hash(script)}'; connect-src 'self'; img-src data:; "

@@ -52,7 +52,8 @@ class OpenRequests:
         self._timer = loop.call_later(CHECK_INTERVAL_S, self._check) if self._open else None
         for scope, send, task, begun in list(self._open.values()):
             is_read = _changes_nothing(scope)
-            if task is None or loop.time() - begun < (CHECK_INTERVAL_S if is_read else CHANGE_GRACE_S):
+            grace_s = CHECK_INTERVAL_S if is_read else CHANGE_GRACE_S
+            if task is None or loop.time() - begun < grace_s:
                 continue
             problem = self._context.why_revoked(scope)
             if problem is None:
@@ -76,4 +77,5 @@ def _changes_nothing(scope: Scope) -> bool:
     state = state_of(scope)
     arriving = state.arriving
     is_read = scope["method"] in {"GET", "HEAD"} or state.is_read
-    return is_read or state.stream is not None or (arriving is not None and arriving.has_begun and not arriving.is_complete)
+    waits_for_body = arriving is not None and arriving.has_begun and not arriving.is_complete
+    return is_read or state.stream is not None or waits_for_body

@@ -67,7 +67,8 @@ class CountsReader:
         if self._reading is not None and not self._reading.done():  # that read may miss the caller's last write
             await asyncio.wait([self._reading], timeout=self._due - loop.time())
         if self._reading is None or self._reading.done():
-            self._reading, self._due = loop.create_task(refresh()), loop.time() + COUNTING_S
+            self._reading = loop.create_task(refresh())
+            self._due = loop.time() + COUNTING_S
         await asyncio.wait([self._reading], timeout=self._due - loop.time())
         return self.last._replace(log_bytes=self._log_bytes())
 
@@ -118,7 +119,9 @@ def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
     if not store.known_damage.reason or raft.metrics().out_of_service:
         return
     command = decode_command(data)
-    for operation in command.operations if isinstance(command, Command) else ():
+    if not isinstance(command, Command):
+        return
+    for operation in command.operations:
         if (store.verifies_absence or operation.condition is not None) and store.get(operation.key) is None:
             check_absence_is_proved(store)
 

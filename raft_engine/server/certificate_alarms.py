@@ -79,8 +79,12 @@ def why_misnamed(loaded: LoadedTls | None, management: str) -> str:
 
 def _dates(loaded: LoadedTls, path: CertificatePath, one: Certificate, now: float) -> str:
     file = loaded.settings.ca if one is path.authority else loaded.settings.cert
-    ends = f"{'expires' if one.is_valid_at(now) else 'expired'} on {utc(one.not_after)}"
-    when = f"is not valid before {utc(one.not_before)}" if now < one.not_before else ends
+    if now < one.not_before:
+        when = f"is not valid before {utc(one.not_before)}"
+    elif one.is_valid_at(now):
+        when = f"expires on {utc(one.not_after)}"
+    else:
+        when = f"expired on {utc(one.not_after)}"
     return f"{path.name_of(one)} in {file} {when}; this machine's clock says {utc(now)}"
 
 

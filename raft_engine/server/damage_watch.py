@@ -44,7 +44,7 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.state_note import read_note, write_note
 from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.hints import Hint, run
-from raft_engine.types.metrics import Alarm
+from raft_engine.types.metrics import Alarm, RaftMetrics
 
 UNVERIFIED: Final = (
     "its data directory was copied from a running node, and its state has not been compared with the other voters yet"
@@ -120,23 +120,26 @@ class DamageWatch:
             return ()
         seen = self._engine.watch.current()
         node_id = seen.me.node_id
-        membership = seen.membership.membership
-        rejoin: str = Hint(run("rebuild this node from the others", "raftctl rejoin-node", node_id))
-        rebuild = (
-            f"stop this node, move {quote(str(self._directory))} away and start it: its snapshot and log have every write"
-        )
-        is_last = seen.leader == node_id and seen.transfer_to is None
-        if not self.is_proven and not (self.in_doubt.is_set() and self._loop.time() - self._doubted_since >= LASTING_S):
-            hint = "check the disk and the kernel log; the node serves again by itself when its disk can be read"
-        elif not is_last and (membership.allows_rejoin or node_id not in membership.voter_ids()):
-            hint = rejoin
-        elif (newest := self._snapshots.newest()) is None or not newest.is_point:
-            hint = rebuild
-        else:
-            hint = NO_SOUND_NODE_HINT
+        hint = self._repair(seen)
         service = "is out of service" if seen.out_of_service else "serves only the keys that it can verify"
         code = "state_damaged" if self.is_proven else "state_unreadable"
         return (Alarm(code, f"node {node_id} {service}: {damage.why}", hint, node_id),)
+
+    def _repair(self, seen: RaftMetrics) -> str:
+        """Return the hint of the alarm."""
+        has_lasted = self.in_doubt.is_set() and self._loop.time() - self._doubted_since >= LASTING_S
+        if not (self.is_proven or has_lasted):
+            return "check the disk and the kernel log; the node serves again by itself when its disk can be read"
+        node_id = seen.me.node_id
+        membership = seen.membership.membership
+        has_no_successor = seen.leader == node_id and seen.transfer_to is None
+        may_rejoin = membership.allows_rejoin or node_id not in membership.voter_ids()
+        if may_rejoin and not has_no_successor:
+            return Hint(run("rebuild this node from the others", "raftctl rejoin-node", node_id))
+        newest = self._snapshots.newest()
+        if newest is not None and newest.is_point:
+            return NO_SOUND_NODE_HINT
+        return f"stop this node, move {quote(str(self._directory))} away and start it: its snapshot and log have every write"
 
     # -- findings ----------------------------------------------------------------------------------
 
@@ -180,7 +183,8 @@ class DamageWatch:
             return
         known = self._known
         self.note = msgspec.structs.replace(self.note, reason=known.reason if known.is_proven else "", **changes)
-        if not (self.is_halted or (known.reason and not known.is_proven)):
+        is_in_doubt = self.is_halted or (known.reason and not known.is_proven)
+        if not is_in_doubt:
             self.in_doubt.clear()
         elif not self.in_doubt.is_set():
             self.in_doubt.set()

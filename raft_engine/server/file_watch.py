@@ -78,7 +78,8 @@ class FileWatch:
         async with self._one_at_a_time:
             if self._call is None or self._call.done():
                 self._call = call = self._worker.call(function) if self._worker else in_daemon_thread(function, "raft-files")
-                if (await asyncio.wait([call], timeout=STALLED_AFTER_S))[0]:
+                done, _ = await asyncio.wait([call], timeout=STALLED_AFTER_S)
+                if done:
                     return call.result()
             self.forget()
             names = ", ".join(map(str, paths))

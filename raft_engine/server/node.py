@@ -317,6 +317,7 @@ class Node:
 
     def _log_start(self) -> None:
         config = self.config
+        scheme = "http" if self.tls.loaded is None else "https"
         logger.info(
             "node %d of cluster %r (incarnation %s, boot %d, %s): management %s, peers %s, data %s%s",
             self.node_id,
@@ -324,7 +325,7 @@ class Node:
             self.incarnation[:8],
             self.boot_count,
             self.member.bootstrap_state,
-            f"{'http' if self.tls.loaded is None else 'https'}://{config.listen_management}" if self._server else "none",
+            f"{scheme}://{config.listen_management}" if self._server else "none",
             config.listen_raft,
             config.data_dir,
             ", compiled build" if is_compiled() else "",
@@ -342,7 +343,9 @@ class Node:
 
         def record(event: str, facts: dict[str, object]) -> None:
             # The changes of members in the log are committed again after every start.
-            if not (isinstance(index := facts.get("index"), int) and index <= known):
+            index = facts.get("index")
+            is_replayed = isinstance(index, int) and index <= known
+            if not is_replayed:
                 self.audit.note(event, cluster_id=self.cluster_id or None, **facts)
 
         raft.record_with(record)

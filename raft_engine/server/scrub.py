@@ -253,7 +253,8 @@ class Scrub:
             await asyncio.sleep(IDLE_S)
             if self._can_begin():
                 break
-        if self._interval_s and (needs_mark or before != self._raft.metrics().last_log) and await self._request_mark():
+        is_busy = before != self._raft.metrics().last_log
+        if self._interval_s and (needs_mark or is_busy) and await self._request_mark():
             await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))  # the mark ends this wait, unless the mark is lost
         try:
             self._take(await self._present_digest(), may_repeat=not needs_mark)
@@ -311,17 +312,24 @@ class Scrub:
             await self._ask_voters(index)  # the voters must begin to read before the next entry arrives
         await self._check_log()
         await _until_over(digest)
-        answers: Mapping[NodeId, DigestAnswer | None] = {}
-        if not digest.value.cancelled() and (error := digest.value.exception()) is not None:
-            self._report(error)
-        elif not digest.value.cancelled():
-            self._read_s = digest.took_s or self._read_s
-            await in_thread(_write_stamp, self._stamp, self._read_s)
-            answers = await self._compare(digest)
+        answers = await self._judge(digest)
         has_grown = self._raft.metrics().last_log.index > index
-        is_missed = may_repeat and has_grown and any(answer is not None and answer.has_passed for answer in answers.values())
-        self._failed_rounds += self.damage.note.is_copy and not is_missed
+        has_passed = any(answer is not None and answer.has_passed for answer in answers.values())
+        is_missed = may_repeat and has_grown and has_passed
+        if self.damage.note.is_copy and not is_missed:
+            self._failed_rounds += 1
         self._continue_with(self._begin_after(0 if is_missed else self._pause_s(), needs_mark=is_missed))
+
+    async def _judge(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
+        """Act on a read that is over. Return the answers of the voters, if the read has succeeded."""
+        if digest.value.cancelled():
+            return {}
+        if (error := digest.value.exception()) is not None:
+            self._report(error)
+            return {}
+        self._read_s = digest.took_s or self._read_s
+        await in_thread(_write_stamp, self._stamp, self._read_s)
+        return await self._compare(digest)
 
     async def _check_log(self) -> None:
         """Stop the engine if a log segment was removed or cut short, as a read of that segment would."""
@@ -359,20 +367,34 @@ class Scrub:
         """
         self.last = found
         difference = found.difference + in_parts(differing_parts([digest.parts, *(answer.parts for answer in differing)]))
-        if not (found.is_in_majority or self.damage.note.is_copy) and any(
-            one.version != self._machine.version for one in differing
-        ):
+        runs_other_code = any(one.version != self._machine.version for one in differing)
+        if runs_other_code and not (found.is_in_majority or self.damage.note.is_copy):
             cause = "the nodes run different code, so an edited command is the likely cause"
             self._disagree(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
             return
-        may_blame = self.damage.may_blame
-        is_lone_copy = self.damage.note.is_copy and found.differing and not (found.equal or (found.missing and may_blame))
-        if (found.has_majority and not found.is_in_majority) or is_lone_copy:
+
+        if self._is_wrong(found):
             self.damage.blame(f"{difference}; {AFTER_A_DEPLOY}" if self._machine.version else difference)
-        elif found.is_in_majority or found.equal or not (found.differing or found.missing):
+        elif _is_confirmed(found):
             self.damage.acquit(digest.findings, equals_majority=found.is_in_majority)
-        if found.differing and not (found.has_majority if may_blame else found.is_in_majority):
-            why = ", and no majority agrees, so it is not known which state is right" if may_blame else f"; {ENCODING_CAUSE}"
+        self._update_disagreement(found, difference)
+
+    def _is_wrong(self, found: Comparison) -> bool:
+        """Return whether a majority has another state, or this node is a copy that no voter confirms."""
+        if found.has_majority and not found.is_in_majority:
+            return True
+        may_be_confirmed = found.equal or (found.missing and self.damage.may_blame)
+        return self.damage.note.is_copy and bool(found.differing) and not may_be_confirmed
+
+    def _update_disagreement(self, found: Comparison, difference: str) -> None:
+        """Raise the alarm if a difference is not settled by blaming one side, and end it once a majority agrees."""
+        if self.damage.may_blame:
+            is_settled = found.has_majority
+            why = ", and no majority agrees, so it is not known which state is right"
+        else:
+            is_settled = found.is_in_majority
+            why = f"; {ENCODING_CAUSE}"
+        if found.differing and not is_settled:
             self._disagree(difference + why)
         elif found.has_majority:
             self._disagreement = ""
@@ -383,8 +405,11 @@ class Scrub:
         self._disagreement = finding
 
     async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
-        others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id and self._interval_s and index]
-        return dict(zip(others, await asyncio.gather(*(self._ask_one(voter, index) for voter in others)), strict=True))
+        if not (self._interval_s and index):
+            return {}
+        others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id]
+        answers = await asyncio.gather(*(self._ask_one(voter, index) for voter in others))
+        return dict(zip(others, answers, strict=True))
 
     async def _ask_one(self, node_id: NodeId, index: int) -> DigestAnswer | None:
         """Return the answer of a member, or None if it gives none."""
@@ -395,6 +420,11 @@ class Scrub:
             return DigestAnswer()
         except (RaftError, *UNREADABLE):
             return None
+
+
+def _is_confirmed(found: Comparison) -> bool:
+    """Return whether another voter has this node's state, or there is none to compare it with."""
+    return found.is_in_majority or bool(found.equal) or not (found.differing or found.missing)
 
 
 async def _until_over(digest: Digest) -> None:
@@ -409,9 +439,11 @@ async def _until_over(digest: Digest) -> None:
 def _read_stamp(stamp: Path) -> tuple[float, float]:
     """Return the age and the duration of the last clean read in seconds, or zeros if they are not known."""
     try:
-        return max(0.0, time.time() - stamp.stat().st_mtime), max(0, int(stamp.read_bytes())) / 1000
+        age_s = time.time() - stamp.stat().st_mtime
+        read_ms = int(stamp.read_bytes())
     except (OSError, ValueError):
         return 0.0, 0.0
+    return max(0.0, age_s), max(0, read_ms) / 1000
 
 
 def _write_stamp(stamp: Path, read_s: float) -> None:

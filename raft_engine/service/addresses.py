@@ -37,11 +37,11 @@ async def add_management_addresses(raft: Raft, given: Mapping[NodeId, NodeAddres
     The cluster may have been formed before the application had management endpoints.
     """
     nodes = raft.metrics().membership.membership.nodes
-    missing: dict[int, NodeAddress] = {
-        node_id: msgspec.structs.replace(known, management=given[node_id].management)
-        for node_id, known in nodes.items()
-        if not known.management and node_id in given and given[node_id].management
-    }
+    missing: dict[int, NodeAddress] = {}
+    for node_id, known in nodes.items():
+        management = given.get(node_id, known).management
+        if management and not known.management:
+            missing[node_id] = msgspec.structs.replace(known, management=management)
     if missing:
         with contextlib.suppress(RaftError):  # the next leader tries again
             await raft.change_membership(set_addresses=missing)

@@ -55,7 +55,8 @@ class EnginesWatch:
 
     @property
     def version(self) -> int:
-        return self._versions_before + self._engine.version + self._is_closed
+        version = self._versions_before + self._engine.version
+        return version + 1 if self._is_closed else version
 
     @property
     def _engine(self) -> MetricsWatch:

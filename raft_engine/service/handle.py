@@ -92,7 +92,8 @@ class ServiceRaft(Raft):
         """Give `client`, the application's handle, the state machine of each engine. A state machine
         that makes its own writes, such as `recipes.Replicated`, makes them through that handle.
         """
-        self._client, client.state_machine = client, self.state_machine
+        self._client = client
+        client.state_machine = self.state_machine
         if isinstance(self.state_machine, ServedMachine):
             self.state_machine.opened(client)
 

@@ -148,7 +148,8 @@ class ApplicationHost(Host):
         node = self.node
         handle = ServiceRaft(first, self._end_node, self._management_app, node.member.final_failure, self.exclusion)
         watch = functools.partial(QueryWatch, handle, lambda: cast("ServiceMachine", self._machine), self._results)
-        handle.queries, handle.value_queries = watch(is_timed=True), watch(is_timed=False)
+        handle.queries = watch(is_timed=True)
+        handle.value_queries = watch(is_timed=False)
         handle.ask_member = node.member.ask_status
         handle.forwarder = Forwarder(
             handle,
@@ -180,12 +181,15 @@ class ApplicationHost(Host):
         known = [Alarm(one.code, one.detail, _HINTS[one.code], one.node) if one.code in _HINTS else one for one in of_node]
         if self._handle is not None:
             known += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
-        ahead_s = getattr(self.handle.state_machine, "now_ms", 0) / 1000 - time.time() if self.application else 0
-        if ahead_s > AHEAD_S_MAX:
+        if self.application and self._ahead_s() > AHEAD_S_MAX:
             detail = f"now_ms of the replicated class is more than {AHEAD_S_MAX} s ahead of this node's clock"
             hint = "correct the members' clocks; if the alarm stays, call raft_engine.reset_time(app) from any client"
             known.append(Alarm("time_ahead", detail, hint, self.node.node_id))
         return tuple(known)
+
+    def _ahead_s(self) -> float:
+        """Return how far the time of the replicated class is ahead of this node's clock."""
+        return getattr(self.handle.state_machine, "now_ms", 0) / 1000 - time.time()
 
     async def prepare_stop(self) -> None:
         if self.node.raft is not None and self._machine is not None:

@@ -43,8 +43,9 @@ async def plan_last_snapshot(raft: Raft, machine: ServiceMachine) -> None:
     if raft.config.snapshot_logs_since_last:
         raft._running.last_work = partial(_save, machine)  # noqa: SLF001 (not for applications)
         seen = raft.metrics()
+        goal = seen.last_log if seen.leader else seen.committed
         with suppress(RaftError):
-            await raft.wait(CATCH_UP_S).applied_index_at_least((seen.last_log if seen.leader else seen.committed).index)
+            await raft.wait(CATCH_UP_S).applied_index_at_least(goal.index)
 
 
 async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
@@ -55,12 +56,13 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
         return
     if isinstance(engine.snapshots, SnapshotFiles) and await in_thread(engine.snapshots.is_newest_missing):
         newest = None
+    covered = newest.last_log_id if newest else BEFORE_LOG
     applied, membership = position
     deadline = time.monotonic() + LIMIT_S
     try:
         if isinstance(machine, DurableStateMachine):
             await in_thread(machine.make_durable)
-        elif applied > (newest.last_log_id if newest else BEFORE_LOG) and machine.inner.applied() == BEFORE_LOG:
+        elif applied > covered and machine.inner.applied() == BEFORE_LOG:
             async with asyncio.timeout(LIMIT_S):
                 chunks = _unless_empty(machine, await _view(machine))
                 first = await in_thread(next, chunks, None)  # a generator may do all its work here

@@ -43,7 +43,8 @@ class LocalResults:
 
     def unwatch(self) -> None:
         """Stop reporting entries. The event is set, so that another watcher calls `watch` again."""
-        self._is_watched, self.are_wanted = False, bool(self._open)
+        self._is_watched = False
+        self.are_wanted = bool(self._open)
         self.wake()
 
     def begin(self, applied: int) -> int:

@@ -156,11 +156,15 @@ async def _wait_for_cluster(node: Node, members: Mapping[NodeId, NodeAddress], w
     """Return when the cluster is formed, or after the timeout."""
     settled = asyncio.ensure_future(node.member.settled())
     try:
-        if wait_s != 0 and not (await asyncio.wait([settled], timeout=min(SILENT_S, wait_s or SILENT_S)))[0]:
-            logger.warning(
-                "open_raft waits until all initial members run: %s (hint: with wait_s=0 it returns at once)",
-                ", ".join(f"{node_id} at {address.raft}" for node_id, address in members.items()),
-            )
-            await asyncio.wait([settled], timeout=None if wait_s is None else max(0.0, wait_s - SILENT_S))
+        if wait_s == 0:
+            return
+        done, _ = await asyncio.wait([settled], timeout=min(SILENT_S, wait_s or SILENT_S))
+        if done:
+            return
+        logger.warning(
+            "open_raft waits until all initial members run: %s (hint: with wait_s=0 it returns at once)",
+            ", ".join(f"{node_id} at {address.raft}" for node_id, address in members.items()),
+        )
+        await asyncio.wait([settled], timeout=None if wait_s is None else max(0.0, wait_s - SILENT_S))
     finally:
         settled.cancel()

@@ -32,12 +32,19 @@ def machine_kind(machine: StateMachine) -> MachineKind:
         return MachineKind.REPLICATED
     has_files = machine.applied() != BEFORE_LOG or isinstance(machine, DurableStateMachine)
     # The search comes second, as a wrapper may open its store at the first use.
+    wraps_store = any(KeyValueStore in type(part).__mro__ for part in _nearest_objects(machine))
+    if kind_of(machine) == STATE_MACHINE or wraps_store:
+        return MachineKind.BUILT_ON_STORE
+    return MachineKind.ON_DISK if has_files else MachineKind.IN_MEMORY
+
+
+def _nearest_objects(machine: StateMachine) -> list[object]:
+    """Return a state machine and what it refers to, breadth first."""
     parts: list[object] = [machine]
     for part in parts:
         if not issubclass(type(part), type | ModuleType | FunctionType):  # these lead to the whole program
             parts.extend(gc.get_referents(part)[: _SEARCHED_MAX - len(parts)])
-    has_store = kind_of(machine) == STATE_MACHINE or any(KeyValueStore in type(part).__mro__ for part in parts)
-    return MachineKind.BUILT_ON_STORE if has_store else MachineKind.ON_DISK if has_files else MachineKind.IN_MEMORY
+    return parts
 
 
 def program_of(machine: StateMachine) -> str:
@@ -60,4 +67,6 @@ def program_of(machine: StateMachine) -> str:
 
 def version_of(machine: StateMachine) -> str:
     """Return the version that operators see. It changes with any edit of the class."""
-    return machine._raft_version() if isinstance(machine, ServedMachine) else program_of(machine).rpartition("/")[0]  # noqa: SLF001 (a subclass may have any public name)
+    if isinstance(machine, ServedMachine):
+        return machine._raft_version()  # noqa: SLF001 (a subclass may have any public name)
+    return program_of(machine).rpartition("/")[0]

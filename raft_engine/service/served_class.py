@@ -28,15 +28,19 @@ def load_class(name: str) -> MachineSource:
     Raises:
         ConfigError: The class cannot be imported, or is not a state machine.
     """
-    if name != "Shared" and ("/" in name or not all(name.partition(":"))):
-        raise ConfigError(f"--state-machine {name!r} is neither MODULE:CLASS, such as shop.state:Shop, nor Shared")
-    if name != "Shared" and not sys.flags.safe_path:
-        sys.path.insert(0, os.getcwd())  # noqa: PTH109 (a string is needed)
+    if name != "Shared":
+        module, _, path = name.partition(":")
+        if not (module and path) or "/" in name:
+            raise ConfigError(f"--state-machine {name!r} is neither MODULE:CLASS, such as shop.state:Shop, nor Shared")
+        if not sys.flags.safe_path:
+            sys.path.insert(0, os.getcwd())  # noqa: PTH109 (a string is needed)
     try:
         found = pkgutil.resolve_name(SHARED if name == "Shared" else name)
     except Exception as error:
-        hint = "; start the node in the directory with that module, or set PYTHONPATH" * isinstance(error, ImportError)
-        raise ConfigError(f"--state-machine {name} cannot be loaded: {type(error).__name__}: {error}{hint}") from error
+        problem = f"--state-machine {name} cannot be loaded: {type(error).__name__}: {error}"
+        if isinstance(error, ImportError):
+            problem += "; start the node in the directory with that module, or set PYTHONPATH"
+        raise ConfigError(problem) from error
     if not isinstance(found, type) or not all(hasattr(found, method) for method in _METHODS):
         raise ConfigError(f"--state-machine {name} is not a class derived from Replicated, or with {', '.join(_METHODS)}")
     return found

@@ -222,11 +222,10 @@ class ServiceMachine:
         start = 0
         for at in ours:
             entry = entries[at]
-            came_of_it = self._apply_marked(entry) if is_marked(entry) else None
-            results += self._give(
-                [*entries[start:at], make_entry(entry.term, entry.node_id, entry.index, EntryKind.BLANK, b"")]
-            )
-            results[-1] = came_of_it
+            own_result = self._apply_marked(entry) if is_marked(entry) else None
+            blank = make_entry(entry.term, entry.node_id, entry.index, EntryKind.BLANK, b"")
+            results += self._give([*entries[start:at], blank])
+            results[-1] = own_result
             if not is_marked(entry):
                 self._mark_digest(entry.log_id)
             start = at + 1
@@ -436,9 +435,10 @@ class MachineMaker:
         except ValueError:  # a class of an extension module has no signature
             return ()
         wants = any(item.default is item.empty and item.kind <= item.POSITIONAL_OR_KEYWORD for item in parameters)
-        if wants:
-            self._directory.mkdir(mode=0o700, exist_ok=True)
-        return (self._directory,) if wants else ()
+        if not wants:
+            return ()
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        return (self._directory,)
 
 
 def _content(machine: StateMachine) -> list[bytes] | None:

@@ -158,6 +158,7 @@ class Connection(ParsingConnection):
                 if not slots and self.begun == NEVER:
                     self.begun = self.loop.time()
                 return
+            # The request gets no slot if it is not plain, is a call, or must wait for the previous reply.
             if not request or request is MORE or request.call or (slots and slots[-1].holds_up(request)):
                 if slots or not self._slots_max:
                     self._hold(data[at:])
@@ -250,9 +251,13 @@ class Connection(ParsingConnection):
             self.loop.call_soon(self._go_on)
         self._close_if_over()
 
+    @property
+    def _owes_replies(self) -> bool:
+        return bool(self._slots or self._held or self.is_answering or self.pipeline)
+
     def _close_if_over(self) -> None:
         """Close the connection after the last reply."""
-        if self._is_last and not (self._slots or self._held or self.is_answering or self.pipeline):
+        if self._is_last and not self._owes_replies:
             self.transport.close()
 
     # -- timeouts and closing ----------------------------------------------------------------------
@@ -315,7 +320,7 @@ class Connection(ParsingConnection):
         self._is_last = True
         self._half_closed_since = self.loop.time()
         is_streaming = self.is_answering and self.cycle.response_started
-        return bool(self._slots or self._held or self.is_answering or self.pipeline) and not is_streaming
+        return self._owes_replies and not is_streaming
 
     def pause_writing(self) -> None:
         """Read no further requests while the client does not read its replies."""

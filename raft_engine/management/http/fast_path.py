@@ -469,7 +469,9 @@ class Slot:
         is being fetched and `answered` will be called.
         """
         node = self.fast_path.context.node
-        self.is_next, self.begun, self.reply = True, self.fast_path.now(), None
+        self.is_next = True
+        self.begun = self.fast_path.now()
+        self.reply = None
         if node.raft is not self.raft or node.security is not self.security:
             detail = "the engine or the tokens changed while this request waited for the client to read earlier replies"
             problem = ProblemError(RefusalCode.OVERLOADED.value, detail, hint="send the request again")
@@ -557,8 +559,8 @@ def _key(target: bytes) -> bytes | None:
     return target if 1 <= len(target) <= KEY_BYTES_MAX else None
 
 
-def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
-    """Return the parsed header block, or None if the block is not plain."""
+def _plain_headers(block: bytes) -> HeaderList | None:
+    """Return the headers of a block, or None if one of them needs the parser."""
     headers: HeaderList = []
     for line in block.split(b"\r\n")[:-1]:
         match = _HEADER.fullmatch(line)
@@ -576,17 +578,34 @@ def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
     length = values.get(b"content-length")
     if length is not None and (not length.isdigit() or len(length) > len(str(VALUE_BYTES_MAX))):
         return None
+    return headers
+
+
+def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
+    """Return the parsed header block, or None if the block is not plain."""
+    headers = _plain_headers(block)
+    if headers is None:
+        return None
     try:
         fields = read_fields(headers)
         admit_origin(security, tls, fields)
     except ProblemError:
         return None
 
-    digest = digest_of(fields.authorization) if security.tokens else None
-    token = None if digest is None else security.token_of(digest)
-    role = Role.ADMIN if not security.tokens else Role.OPEN if token is None else token.role
-    may = role >= Role.READ, role >= Role.WRITE, role >= Role.OPERATE
-    needs_certificate = bool(security.tokens) and fields.authorization is None
-    cluster = fields.x_raft_cluster
-    needs_check = bool(digest) or cluster is not None
-    return Head(int(length) if length else None, needs_check, needs_certificate, digest or b"", *may, cluster, fields)
+    digest = None
+    role = Role.ADMIN
+    if security.tokens:
+        digest = digest_of(fields.authorization)
+        token = None if digest is None else security.token_of(digest)
+        role = Role.OPEN if token is None else token.role
+    return Head(
+        content_length=int(fields.content_length) if fields.content_length else None,
+        needs_check=bool(digest) or fields.x_raft_cluster is not None,
+        needs_certificate=bool(security.tokens) and fields.authorization is None,
+        token=digest or b"",
+        may_read=role >= Role.READ,
+        may_write=role >= Role.WRITE,
+        may_operate=role >= Role.OPERATE,
+        cluster=fields.x_raft_cluster,
+        fields=fields,
+    )

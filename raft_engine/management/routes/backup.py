@@ -132,24 +132,25 @@ async def fetch(call: Call) -> Reply:
     if isinstance(backup, BackupStream):
         return await _fetch_stream(call, kept, backup)
     tag = backup.sha256.encode()
-    headers: tuple[tuple[bytes, bytes], ...] = (
-        (b"etag", b'"%b"' % tag),
-        (b"accept-ranges", b"bytes"),
-        _attachment(backup.description),
-    )
+    etag = (b"etag", b'"%b"' % tag)
     wanted = read_preconditions(call.fields)
     if wanted is not None and not wanted.match(tag):
         detail = f"the backup is {backup.sha256}"
-        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=headers[:1])
+        raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=(etag,))
     if wanted is not None and not wanted.none_match(tag):
-        return Reply(304, headers=headers[:1])
+        return Reply(304, headers=(etag,))
     size = backup.size_bytes
     part = wanted_range(call.fields, size, tag)
     offsets = range(size) if part is None else part
-    headers = (*headers, (b"content-length", b"%d" % len(offsets)))
+    headers = [
+        etag,
+        (b"accept-ranges", b"bytes"),
+        _attachment(backup.description),
+        (b"content-length", b"%d" % len(offsets)),
+    ]
     if part is not None:
-        headers = (*headers, (b"content-range", b"bytes %d-%d/%d" % (part.start, part.stop - 1, size)))
-    return Reply(200 if part is None else 206, b"", _OCTETS.encode(), headers, kept.read(offsets))
+        headers.append((b"content-range", b"bytes %d-%d/%d" % (part.start, part.stop - 1, size)))
+    return Reply(200 if part is None else 206, b"", _OCTETS.encode(), tuple(headers), kept.read(offsets))
 
 
 async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> Reply:

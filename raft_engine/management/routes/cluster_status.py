@@ -139,11 +139,11 @@ def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: C
     """
     statuses = {node_id: status for node_id, answer in text.items() if (status := _parsed_status(answer)) is not None}
     cut_off = _cut_off(statuses.values())
-    running = {
-        (node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part and node_id not in cut_off
-    } | {(peer.node_id, peer.incarnation) for peer in older if peer.node_id not in cut_off}
+    running = {(node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part}
+    running |= {(peer.node_id, peer.incarnation) for peer in older}
+    reachable = {(node_id, incarnation) for node_id, incarnation in running if node_id not in cut_off}
     quorums = [
-        Quorum(len(config), majority(len(config)), sum(item in running for item in config.items()))
+        Quorum(voters=len(config), needed=majority(len(config)), reachable=len(reachable & config.items()))
         for config in membership.configs
     ]
     return min(quorums, key=lambda quorum: quorum.reachable - quorum.needed, default=Quorum())
@@ -155,20 +155,24 @@ def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
     """
     leaders = [status for status in statuses if status.state == ServerState.LEADER.value]
     latest = max((status.term for status in leaders), default=0)
-    stalled = {node_id for leader in leaders if leader.term == latest for node_id in leader.stalled_members}
-    return stalled | {
-        node_id
-        for leader in leaders
-        for node_id, target in (leader.replication or {}).items()
-        if target.state == ReplicationState.REVERTED.value
-        or (target.state == ReplicationState.UNREACHABLE.value and leader.term == latest)
-    }
+    cut_off: set[NodeId] = set()
+    for leader in leaders:
+        lost_states = {ReplicationState.REVERTED.value}
+        if leader.term == latest:
+            lost_states.add(ReplicationState.UNREACHABLE.value)
+            cut_off.update(leader.stalled_members)
+        targets = leader.replication or {}
+        cut_off.update(node_id for node_id, target in targets.items() if target.state in lost_states)
+    return cut_off
 
 
 def _member(address: NodeAddress, voter: bool, answer: Answer) -> schema.Member:
-    status, error = (None, answer) if isinstance(answer, schema.MemberError) else (answer, None)
     parsed = _parsed_status(answer)
-    excluded = None if parsed is None else parsed.exclusion
     return schema.Member(
-        raft=address.raft, management=address.management, voter=voter, status=status, error=error, excluded=excluded
+        raft=address.raft,
+        management=address.management,
+        voter=voter,
+        status=None if isinstance(answer, schema.MemberError) else answer,
+        error=answer if isinstance(answer, schema.MemberError) else None,
+        excluded=None if parsed is None else parsed.exclusion,
     )

@@ -93,6 +93,7 @@ from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCod
 
 _COLLECTION_PATH: Final = COLLECTION.encode()
 _ITEM_PREFIX: Final = _COLLECTION_PATH + b"/"
+_KEY_AT: Final = len(_ITEM_PREFIX)
 
 OPERATIONS_BODY_BYTES_MAX: Final = 8 * 1024 * 1024
 """The size limit of a body for POST /v1/kv. It allows a few values of maximum size, or the maximum
@@ -136,12 +137,10 @@ class KeyValueRoutes:
         if role is None:
             detail = f"{method} is not a method of {path}"
             raise ProblemError("method_not_allowed", detail, headers=((b"allow", ALLOWED[path]),))
-        if role is Role.WRITE and is_operators(unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")):
+        if role is Role.WRITE and is_operators(unescape(scope["raw_path"][_KEY_AT:], "the key")):
             role = Role.OPERATE
         caller = self._context.admit(scope, role)
-        if not self._context.node.has_store and not is_operators(
-            unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")
-        ):
+        if not self._context.node.has_store and not is_operators(unescape(scope["raw_path"][_KEY_AT:], "the key")):
             detail = "this service has its own state machine instead of the key-value store"
             raise ProblemError("not_supported", detail, hint="use the service's own interface")
         if fields.x_raft_command is not None and role >= Role.WRITE:
@@ -324,12 +323,7 @@ class KeyValueRoutes:
             elif is_allowed:
                 return outcome
             else:
-                problem = condition_failed(ConditionFailed(key, revision))
-                if wanted.if_match is not None and b"%d" % (revision or 0) in wanted.if_match.weak:
-                    problem.hint = (
-                        f'a weak ETag (W/, added by compressing proxies) never matches; send If-Match: "{revision}"'
-                    )
-                raise problem
+                raise _precondition_failed(key, revision, wanted)
         detail = "other writes kept changing the key; nothing was written"
         raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint="try again later")
 
@@ -428,6 +422,14 @@ async def _answered(
     return not_taken(timeout_s) if outcome is None and raft.withdraw(ticket) else outcome
 
 
+def _precondition_failed(key: bytes, revision: int | None, wanted: Preconditions) -> ProblemError:
+    problem = condition_failed(ConditionFailed(key, revision))
+    tag = b"%d" % (revision or 0)
+    if wanted.if_match is not None and tag in wanted.if_match.weak:
+        problem.hint = f'a weak ETag (W/, added by compressing proxies) never matches; send If-Match: "{revision}"'
+    return problem
+
+
 class _WriteOptions(NamedTuple):
     """The query parameters of a write."""
 
@@ -440,7 +442,7 @@ def _timeout_s(query: dict[str, bytes]) -> float:
 
 
 def _key_in_path(scope: Scope) -> bytes:
-    key = unescape(scope["raw_path"][len(_ITEM_PREFIX) :], "the key")
+    key = unescape(scope["raw_path"][_KEY_AT:], "the key")
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         raise malformed(f"the key has {len(key)} bytes; 1 to {KEY_BYTES_MAX} are allowed")
     return key

@@ -161,10 +161,9 @@ async def _retired(context: Context, *, discard: bool = False) -> list[schema.Re
         needed = "the node has not caught up, so its wipe may still be undone"
     elif metrics.leader is None or not metrics.committed_membership.membership.is_member(metrics.me):
         needed = "the node is not a running member with a leader"
-    return [
-        schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept if discard else one.kept or needed)
-        for one in found
-    ]
+    if discard:
+        return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept) for one in found]
+    return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept or needed) for one in found]
 
 
 def _check_confirmation(context: Context, node_id: int, cluster_name: str) -> None:
