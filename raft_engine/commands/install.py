@@ -9,13 +9,16 @@ import json
 import sys
 import sysconfig
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft_engine.commands.exit_codes import DONE, REFUSED, SETTINGS
 from raft_engine.commands.messages import say
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.node_config import load_node_config
+from raft_engine.node_config import NodeConfig, load_node_config
+
+if TYPE_CHECKING:
+    from raft_engine.common.installer.machine import Report
 
 SUMMARY: Final = "Install a node as a systemd service, or update its files."
 _HIDDEN: Final = ("home", "root", "tmp", "var/tmp")
@@ -30,18 +33,14 @@ def add_options(command: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    from raft_engine.common.installer.credentials import file_names
     from raft_engine.common.installer.install import install
-    from raft_engine.common.installer.machine import ROOT, InstallError, Request, text_of
+    from raft_engine.common.installer.machine import ROOT, InstallError, Request
     from raft_engine.common.installer.timers import TIMERS
 
     directory = options.directory.absolute()
     environment = sysconfig.get_path("data")
     config = load_node_config(directory / "node.toml")
-    paths = {name: directory / name for name in ("node.toml", *(timer.token for timer in TIMERS.values()))}
-    named = (config.tls.ca, config.tls.key, config.tls.cert) if config.tls else (None, None, None)
-    paths |= dict(zip(file_names(config.node_id).values(), [*named, config.tokens_file], strict=True))
-    files = {name: text_of(path) for name, path in paths.items() if path and path.exists()}
+    files = _files_of(directory, config)
     request = Request(
         cluster=config.cluster,
         node=config.node_id,
@@ -65,15 +64,53 @@ def run(options: argparse.Namespace) -> int:
     if "tokens" in files:
         report.problems += _undecided(report.clients, files["tokens"])
     if options.output == "json":
-        fields = {name: getattr(report, name) for name in ("changes", "kept", "problems", "version", "needs_restart")}
-        print(json.dumps({"changed": bool(report.changes), "dry_run": options.dry_run, **fields}))
+        print(_as_json(report, dry_run=options.dry_run))
     else:
-        lines = [f"{'would' if options.dry_run else 'done:'} {change}" for change in report.changes]
-        lines = [*(lines or ["nothing to change"]), *(f"kept: {edit}" for edit in report.kept)]
-        print(*lines, *["the node needs a restart; restart one node at a time"] * report.needs_restart, sep="\n")
+        print(_as_text(report, dry_run=options.dry_run))
     for problem in report.problems:
         say(f"error: {problem}")
     return SETTINGS if report.problems else DONE
+
+
+def _files_of(directory: Path, config: NodeConfig) -> dict[str, str]:
+    """Return `Request.files`: the settings, the timers' tokens, and the credentials that the settings name."""
+    from raft_engine.common.installer.credentials import file_names
+    from raft_engine.common.installer.machine import text_of
+    from raft_engine.common.installer.timers import TIMERS
+
+    paths = {"node.toml": directory / "node.toml"}
+    paths |= {timer.token: directory / timer.token for timer in TIMERS.values()}
+    names = file_names(config.node_id)
+    if config.tls:
+        paths[names["tls.ca"]] = config.tls.ca
+        paths[names["tls.key"]] = config.tls.key
+        paths[names["tls.cert"]] = config.tls.cert
+    if config.tokens_file:
+        paths[names["security.tokens"]] = config.tokens_file
+    return {name: text_of(path) for name, path in paths.items() if path.exists()}
+
+
+def _as_json(report: Report, *, dry_run: bool) -> str:
+    return json.dumps(
+        {
+            "changed": bool(report.changes),
+            "dry_run": dry_run,
+            "changes": report.changes,
+            "kept": report.kept,
+            "problems": report.problems,
+            "version": report.version,
+            "needs_restart": report.needs_restart,
+        }
+    )
+
+
+def _as_text(report: Report, *, dry_run: bool) -> str:
+    prefix = "would" if dry_run else "done:"
+    lines = [f"{prefix} {change}" for change in report.changes] or ["nothing to change"]
+    lines += [f"kept: {edit}" for edit in report.kept]
+    if report.needs_restart:
+        lines.append("the node needs a restart; restart one node at a time")
+    return "\n".join(lines)
 
 
 def _undecided(installed: list[str], sent: str) -> list[str]:

@@ -46,7 +46,8 @@ def unknown_to(sent: str, present: str) -> list[TokenLine]:
     mentioned = clients_in(uncommented)
     known = {one.host or one.digest for one in mentioned}
     known |= {owner_of(one.host) for one in mentioned if one.host and one not in before}
-    return [one for one in before if one.id not in revoked and (one.host or one.digest) not in known]
+    still_admitted = [one for one in before if one.id not in revoked]
+    return [one for one in still_admitted if (one.host or one.digest) not in known]
 
 
 def with_clients(text: str, clients: list[TokenLine]) -> str:

@@ -91,12 +91,19 @@ def put_credentials(
             report.revocations = sorted(revocations)
             report.clients = [*map(str, clients_in(text))]
             returning |= _revoked_clients(text, present, revocations)
-        if setting == "tls.ca" and old - new and (latest := _latest_authority(present)) not in new:
-            returning.add(f"list of CAs without the newer {latest}")
+        if setting == "tls.ca" and old - new:
+            latest = _latest_authority(present)
+            if latest not in new:
+                returning.add(f"list of CAs without the newer {latest}")
         report.revoked += sorted(returning)
-        detail = [*(f"add {one}" for one in sorted(new - old)), *(f"remove {one}" for one in sorted(old - new))]
-        report.changes_credentials |= changes.put(path, text, ", ".join(detail))
+        report.changes_credentials |= changes.put(path, text, _difference(old, new))
     return sorted(before), sorted(before | added)
+
+
+def _difference(old: set[str], new: set[str]) -> str:
+    added = [f"add {one}" for one in sorted(new - old)]
+    removed = [f"remove {one}" for one in sorted(old - new)]
+    return ", ".join(added + removed)
 
 
 def _tokens_file(sent: str, present: str) -> str:
@@ -104,7 +111,8 @@ def _tokens_file(sent: str, present: str) -> str:
     text = with_clients(sent, unknown_to(sent, present))
     ids = [one.id for one in clients_in(text)]
     order_matters = len(set(ids)) < len(ids)  # a credential has lines with different roles
-    return text if order_matters or sorted(text.splitlines()) != sorted(present.splitlines()) else present
+    has_same_lines = sorted(text.splitlines()) == sorted(present.splitlines())
+    return present if has_same_lines and not order_matters else text
 
 
 def _may_replace(path: Path) -> bool:

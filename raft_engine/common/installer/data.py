@@ -104,8 +104,13 @@ def _check_own(request: Request, target: Path) -> None:
     """Refuse a directory whose files must not be given to the service."""
     if _has_data(request, target) or (target / "lock").exists():
         return
-    if {one.name for one in target.glob("*")} - {"lost+found"}:
+    if _names_in(target):
         raise InstallError(f"{target} holds other files; set data_dir to a directory that only the node uses")
+
+
+def _names_in(directory: Path) -> set[str]:
+    """Return the names in a directory, without the one that an empty volume has."""
+    return {one.name for one in directory.glob("*")} - {"lost+found"}
 
 
 def why_astray(request: Request, target: Path) -> str:
@@ -146,28 +151,37 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
         changes.add(f"link {path} to {target}", partial(link, path, target))
     home = ROOT / os.path.expanduser(f"~{os.environ.get('SUDO_USER', '')}").lstrip("/")  # noqa: PTH111 (never raises)
     source = Path(request.directory or home / name, "data").resolve()
-    changes.report.has_data = is_used = _has_data(request, target)
-    elsewhere = () if is_used else (source, *ROOT.glob(f"home/*/{name}/data"))
-    found = next((place for place in elsewhere if _has_data(request, place)), None)
-    if found and (found != source or not is_new or {one.name for one in target.glob("*")} - {"lost+found", _INCOMING}):
+    changes.report.has_data = _has_data(request, target)
+    found = None
+    if not changes.report.has_data:
+        elsewhere = (source, *ROOT.glob(f"home/*/{name}/data"))
+        found = next((place for place in elsewhere if _has_data(request, place)), None)
+    may_move = found == source and is_new and not _names_in(target) - {_INCOMING}
+    if found and not may_move:
         raise InstallError(
             f"the node's data is in {found}; to use it, disable and stop the service, empty {target}, "
             f"and install as the owner of {found.parent}; to give it up, rename it"
         )
     if not is_new:
         return
-    require_space(target, _SPACE_BYTES + sum(file.lstat().st_size for file in (source.rglob("*") if found else ())))
+    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*")) if found else 0
+    require_space(target, _SPACE_BYTES + moved_bytes)
     if found:
-        try:
-            fcntl.flock(cleanup.enter_context((source / "lock").open("rb")), fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise InstallError(f"a node is running on {source}; stop it, so that its data can be moved") from None
+        _lock(source, cleanup)
     if found or (target / _INCOMING).exists():
         changes.report.has_data = True
         changes.add(f"move the data from {source} to {target}", partial(_move, found, target))
     else:
         _check_own(request, target)
     put_access(target, changes)
+
+
+def _lock(source: Path, cleanup: ExitStack) -> None:
+    """Keep nodes from starting on data that will be moved."""
+    try:
+        fcntl.flock(cleanup.enter_context((source / "lock").open("rb")), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise InstallError(f"a node is running on {source}; stop it, so that its data can be moved") from None
 
 
 def _move(source: Path | None, target: Path) -> None:

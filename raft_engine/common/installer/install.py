@@ -62,8 +62,10 @@ def install(request: Request) -> Report:
     if not (ROOT / "run/systemd/system").exists():
         raise InstallError("the machine does not run systemd; start the node with its own service manager")
     with ExitStack() as cleanup:
-        cleanup.callback(os.umask, os.umask(0o022))
-        cleanup.callback(os.close, lock := os.open(ETC.parent, os.O_RDONLY))
+        old_umask = os.umask(0o022)
+        cleanup.callback(os.umask, old_umask)
+        lock = os.open(ETC.parent, os.O_RDONLY)
+        cleanup.callback(os.close, lock)
         fcntl.flock(lock, fcntl.LOCK_EX)  # an installation goes on after its connection has dropped
         service = observe_service()
         if request.disables:
@@ -84,7 +86,10 @@ def install(request: Request) -> Report:
 
 def _check_approved(request: Request, report: Report) -> None:
     """Refuse to overwrite what the operator has not seen. A repeated request replaces less, and so it passes."""
-    if request.approved is not None and (unseen := [one for one in report.replaces if one not in request.approved]):
+    if request.approved is None:
+        return
+    unseen = [one for one in report.replaces if one not in request.approved]
+    if unseen:
         raise InstallError(
             f"the machine changed after the plan was made, and is left as it is; the plan did not say: {'; '.join(unseen)}"
         )
@@ -103,7 +108,8 @@ def _current_record(request: Request, service: Service) -> Record:
     if known := record.sent | present:
         check_node(request, known.get("cluster"), known.get("node_id"), SETTINGS_FILE)
     written = {name: value for name, value in record.writing.items() if present.get(name) == value}
-    record = replace(record, sent=overlaid(record.sent, written) if record.sent and present else record.sent, writing={})
+    sent = overlaid(record.sent, written) if record.sent and present else record.sent
+    record = replace(record, sent=sent, writing={})
     is_back = request.is_up and service.is_running and service.invocation != record.outdated
     return replace(record, previous=None) if is_back or not request.keeps_previous else record
 
@@ -113,13 +119,11 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     report = changes.report
     present = present_settings()
     software = prepare(request, changes, cleanup)
-    if not run("id", "-u", SERVICE_USER, check=False):
-        useradd = partial(run, "useradd", "--system", "--user-group", "--no-create-home", SERVICE_USER)
-        changes.add(f"create the user {SERVICE_USER}", useradd)
+    _put_user(changes)
     first_write = len(changes.actions)
 
     written, after = plan_settings(request, record, service, software, present, changes)
-    had, has_had = put_credentials(request, present, record.credentials, changes)
+    seen_before, seen_after = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.revoked]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
@@ -128,11 +132,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     may_run = not report.problems and (request.is_member or not report.has_data)
     report.starts = may_run and service.is_to_start(request)
     is_upgrade = current_environment() != software.wanted.resolve()
-    switches = (request.switches or report.starts or not is_upgrade) and not report.problems
-    if is_upgrade:
-        _report_version(request, software, report, switches=switches)
-    if switches:
-        switch(software.wanted, software.built, changes, all_links=not record.is_complete)
+    switches = _put_software(request, record, software, changes, is_upgrade=is_upgrade)
     edited = [name for name in differing(present, written) if not name.startswith(RELOADED)]
     if edited or (switches and is_upgrade):
         previous = previous_of(record, present, edited) if request.keeps_previous and present else None
@@ -140,9 +140,11 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     is_outdated = is_upgrade or bool(report.at_restart) or after.outdated == service.invocation
     report.needs_restart = service.is_running and is_outdated
 
-    after = replace(after, credentials=has_had, is_complete=True)
+    after = replace(after, credentials=seen_after, is_complete=True)
     writing = {name: written.get(name) for name in differing(present, written)}
-    meanwhile = replace(after, sent=record.sent, pending=record.pending, writing=writing, credentials=had, is_complete=False)
+    meanwhile = replace(
+        after, sent=record.sent, pending=record.pending, writing=writing, credentials=seen_before, is_complete=False
+    )
     _put_record(meanwhile, after, service, changes, first_write)
     if report.starts:
         changes.add(f"start {SERVICE_UNIT}", partial(_start, request, after))
@@ -150,6 +152,24 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
         changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
     put_timers(request, changes)
     return changes
+
+
+def _put_user(changes: Changes) -> None:
+    if not run("id", "-u", SERVICE_USER, check=False):
+        useradd = partial(run, "useradd", "--system", "--user-group", "--no-create-home", SERVICE_USER)
+        changes.add(f"create the user {SERVICE_USER}", useradd)
+
+
+def _put_software(request: Request, record: Record, software: Software, changes: Changes, *, is_upgrade: bool) -> bool:
+    """Add the switch to the intended software, unless it must wait for the node's restart. Return whether it was added."""
+    report = changes.report
+    waits_for_restart = is_upgrade and not (request.switches or report.starts)
+    switches = not (waits_for_restart or report.problems)
+    if is_upgrade:
+        _report_version(request, software, report, switches=switches)
+    if switches:
+        switch(software.wanted, software.built, changes, all_links=not record.is_complete)
+    return switches
 
 
 def _put_record(meanwhile: Record, after: Record, service: Service, changes: Changes, first_write: int) -> None:
@@ -175,8 +195,12 @@ def _report_version(request: Request, software: Software, report: Report, *, swi
     if is_due and (why := why_unreadable(software.built, directory_of(report.settings))):
         raise InstallError(f"{why}; install a version that reads this format, or restore a backup on empty nodes")
     report.differences.append(difference)
-    report.replaces += [f"replace the software in {present}"] if present else []
-    (report.changes if switches else report.at_restart).append(str(difference))
+    if present:
+        report.replaces.append(f"replace the software in {present}")
+    if switches:
+        report.changes.append(str(difference))
+    else:
+        report.at_restart.append(str(difference))
 
 
 def _check_addresses(settings: Settings) -> None:

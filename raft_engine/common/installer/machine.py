@@ -134,9 +134,11 @@ class Changes:
 
     def put(self, path: Path, text: str, detail: str = "") -> bool:
         """Add the change that gives a file this text, and return whether one is needed."""
-        if differs := text_of(path) != text:
-            self.add(f"write {path}" + f" ({detail})" * bool(detail), partial(write, path, text))
-        return differs
+        if text_of(path) == text:
+            return False
+        sentence = f"write {path} ({detail})" if detail else f"write {path}"
+        self.add(sentence, partial(write, path, text))
+        return True
 
     def make(self) -> None:
         for action in self.actions:

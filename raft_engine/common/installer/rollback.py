@@ -41,7 +41,8 @@ def previous_of(record: Record, present: Settings, names: list[str]) -> Previous
         boot_count=boot_count_in(directory_of(present)),
         outdated=record.outdated,
     )
-    return replace(earlier, settings={name: present.get(name) for name in names} | earlier.settings, changed_at=time.time())
+    settings = {name: present.get(name) for name in names} | earlier.settings
+    return replace(earlier, settings=settings, changed_at=time.time())
 
 
 def roll_back(request: Request, record: Record, service: Service) -> Report:

@@ -60,7 +60,8 @@ def last_error(since: float, ignored_invocation: str = "") -> str:
             entry = json.loads(line)
             if entry.get("_SYSTEMD_INVOCATION_ID") != ignored_invocation and isinstance(entry.get("MESSAGE"), str):
                 is_error = int(entry.get("PRIORITY", _ERROR_PRIORITY + 1)) <= _ERROR_PRIORITY
-                (errors if is_error else others).append(entry["MESSAGE"])
+                messages = errors if is_error else others
+                messages.append(entry["MESSAGE"])
     if errors:
         return errors[-1].removeprefix("raft-engine: error: ")
     return others[-1] if others and not observe_service().is_running else ""

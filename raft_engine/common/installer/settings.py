@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import tempfile
 from collections.abc import Mapping
-from functools import reduce
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,7 +80,9 @@ def with_settings(text: str, settings: Settings) -> str:
     document: Any = tomlkit.parse(as_plain_toml(text))
     for name in differing(parse_settings(text), settings):
         *sections, key = name.split(".")
-        table = reduce(lambda outer, section: outer.setdefault(section, tomlkit.table()), sections, document)
+        table = document
+        for section in sections:
+            table = table.setdefault(section, tomlkit.table())
         if name in settings:
             table[key] = settings[name]
         else:

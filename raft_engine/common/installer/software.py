@@ -93,7 +93,9 @@ def _installed(request: Request, working: Path | None) -> Software | None:
     """Return the requested software if it is there and starts. `working` is the current environment, if that starts."""
     if working and (not request.environment or working in [place.resolve() for place in _places(request)]):
         return Software(working, working)
-    for place in _places(request) if request.environment else ():
+    if not request.environment:
+        return None
+    for place in _places(request):
         is_there = (place / "complete").exists() if request.wheels else place.exists()
         if is_there and not why_broken(place):
             return Software(place, place)
@@ -111,7 +113,8 @@ def _new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     wanted = next(place for place in _places(request) if place.resolve() != current_environment())
     built = OPT / ".raft-trial" if request.dry_run else wanted
     with ExitStack() as unfinished:
-        (cleanup if request.dry_run else unfinished).callback(shutil.rmtree, built, ignore_errors=True)
+        remover = cleanup if request.dry_run else unfinished
+        remover.callback(shutil.rmtree, built, ignore_errors=True)
         _build(built, request)
         unfinished.pop_all()
     reason = ", because the present software does not start" if changes.report.is_broken else ""
@@ -123,21 +126,29 @@ def _platform() -> str:
     return f"Python {platform.python_version()} on Linux {platform.machine()}"
 
 
-def _build(environment: Path, request: Request) -> None:
-    """Build an environment. pip runs from the wheel that comes with Python, which saves installing pip itself."""
+def _wheel_of_pip() -> Path:
+    """Return the wheel of pip that comes with Python. Running pip from there saves installing it."""
     ensurepip = importlib.util.find_spec("ensurepip")
     places = [sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(ensurepip.origin or "").parent] if ensurepip else []
-    pip = next((wheel for place in places if place for wheel in Path(place).rglob("pip-*.whl")), None)
-    if pip is None:
-        raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3-venv")
+    for place in filter(None, places):
+        if wheel := next(Path(place).rglob("pip-*.whl"), None):
+            return wheel
+    raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3-venv")
+
+
+def _build(environment: Path, request: Request) -> None:
+    """Build an environment from the request's wheels, and check that its program starts."""
+    pip = _wheel_of_pip()
     shutil.rmtree(environment, ignore_errors=True)
     require_space(OPT, _SPACE_BYTES)
     # Through a link such as /usr/bin/python3, venv would look for the standard library beside that link.
     run(Path(sys.executable).resolve(), "-m", "venv", "--without-pip", environment)
-    (wheels := environment / "wheels").mkdir()
+    wheels = environment / "wheels"
+    wheels.mkdir()
     for name, content in request.wheels.items():
         (wheels / name).write_bytes(base64.b64decode(content))
-    options = [*["--no-compile"] * request.dry_run, "--no-cache-dir", "--disable-pip-version-check", "--retries=1"]
+    options = ["--no-compile"] if request.dry_run else []
+    options += ["--no-cache-dir", "--disable-pip-version-check", "--retries=1"]
     source = ["--no-index", f"--find-links={wheels}", "raftctl"] if len(request.wheels) > 1 else map(str, wheels.iterdir())
     try:
         run(environment / "bin/python", "-I", pip / "pip", "install", *options, *source)
@@ -166,14 +177,25 @@ def switch(wanted: Path, built: Path, changes: Changes, *, all_links: bool = Fal
 
     With `all_links`, the other links are corrected even if that one is right, as after a switch that was killed.
     """
-    known = [built, *OPT.glob("raft*"), current_environment() or built]
-    for unit in sorted((built / _SHIPPED_UNITS).iterdir()):
-        if text_of(UNITS / unit.name) in {"", *(text_of(place / _SHIPPED_UNITS / unit.name) for place in known)}:
-            changes.put(UNITS / unit.name, text_of(unit))
-        else:
-            changes.report.kept.append(f"{UNITS / unit.name} differs from {wanted / _SHIPPED_UNITS / unit.name}")
-    links = {OPT / "raft": wanted.resolve()} if (OPT / "raft").is_symlink() or not (OPT / "raft").exists() else {}
-    links |= {_BIN / name: wanted.resolve() / "bin" / name for name in ("raftctl", "raft-engine")}
+    _put_units(wanted, built, changes)
+    links = {}
+    if (OPT / "raft").is_symlink() or not (OPT / "raft").exists():
+        links[OPT / "raft"] = wanted.resolve()
+    for name in ("raftctl", "raft-engine"):
+        links[_BIN / name] = wanted.resolve() / "bin" / name
     is_half_done = all_links and any(path.is_symlink() and path.resolve() != to.resolve() for path, to in links.items())
     if is_half_done or current_environment() != wanted.resolve():
-        changes.add(f"link {_BIN} to version {changes.report.version}", *(partial(link, *pair) for pair in links.items()))
+        linking = [partial(link, path, to) for path, to in links.items()]
+        changes.add(f"link {_BIN} to version {changes.report.version}", *linking)
+
+
+def _put_units(wanted: Path, built: Path, changes: Changes) -> None:
+    """Add the changes of the units. A unit that no installed version has shipped was edited, and is kept."""
+    known = [built, *OPT.glob("raft*"), current_environment() or built]
+    for unit in sorted((built / _SHIPPED_UNITS).iterdir()):
+        installed = UNITS / unit.name
+        shipped = {text_of(place / _SHIPPED_UNITS / unit.name) for place in known}
+        if text_of(installed) in {"", *shipped}:
+            changes.put(installed, text_of(unit))
+        else:
+            changes.report.kept.append(f"{installed} differs from {wanted / _SHIPPED_UNITS / unit.name}")

@@ -5,10 +5,11 @@ from __future__ import annotations
 import hashlib
 import json
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raft_engine.common.installer.differences import supports_repair_timer
 from raft_engine.common.installer.machine import ETC, UNITS, Changes, InstallError, Request, property_of, run, text_of
+from raft_engine.common.installer.settings import Settings
 
 _HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
 
@@ -46,20 +47,27 @@ def put_timers(request: Request, changes: Changes) -> None:
         context = text_of(ETC / timer.context)
         is_on = token.exists() and property_of(unit, "UnitFileState") == "enabled"
         is_wanted = request.timers.get(name, is_on)
-        if is_on if request.dry_run else is_wanted:
+        will_be_on = is_on if request.dry_run else is_wanted
+        if will_be_on:
             report.timers[name] = digest_of_token(timer)
         if timer.token in request.files:
             changes.put(token, request.files[timer.token])
-        if is_wanted and (not context or (request.endpoints and context.startswith(_HEADER))):
-            own = report.settings.get("advertise.management", report.settings["listen.management"])
-            values = {
-                "endpoints": request.endpoints or [own],
-                "cacert": report.settings.get("tls.ca"),
-                "token-file": timer.token,
-            }
-            lines = "".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items() if value)
-            quoted = json.dumps(cluster)
-            changes.put(ETC / timer.context, f"{_HEADER}current-context = {quoted}\n\n[contexts.{quoted}]\n{lines}")
+        may_refresh = request.endpoints and context.startswith(_HEADER)
+        if is_wanted and (may_refresh or not context):
+            changes.put(ETC / timer.context, _context_of(timer, report.settings, request.endpoints))
         if is_wanted != is_on:
             verb = "enable" if is_wanted else "disable"
             changes.add(f"{verb} {unit}", partial(run, "systemctl", verb, "--now", unit))
+
+
+def _context_of(timer: Timer, settings: Settings, endpoints: list[str]) -> str:
+    """Return the configuration file of a timer's raftctl. Without `endpoints`, it names this node."""
+    own: Any = settings.get("advertise.management", settings["listen.management"])
+    values = {
+        "endpoints": endpoints or [own],
+        "cacert": settings.get("tls.ca"),
+        "token-file": timer.token,
+    }
+    lines = "".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items() if value)
+    cluster = json.dumps(settings["cluster"])
+    return f"{_HEADER}current-context = {cluster}\n\n[contexts.{cluster}]\n{lines}"
