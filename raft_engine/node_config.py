@@ -108,7 +108,7 @@ def load_node_config(path: Path) -> NodeConfig:
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
     except UnreadableTextError as error:
-        raise ConfigError(f"{error}{'; ' * bool(error.hint)}{error.hint}") from error
+        raise ConfigError(f"{error}; {error.hint}" if error.hint else str(error)) from error
     try:
         config = parse_node_config(document, _place(path), path.resolve().parent)
     except ConfigError as error:
@@ -131,7 +131,8 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     _only(document, "", [*keys_of(""), "raft"])
     cluster = _cluster_name(_need(document, "cluster", str))
     node_id = _node_id(_need(document, "node_id", int), "node_id")
-    data_dir, moved = _data_dir(_directory_name(_need(document, "data_dir", str)), base, target or base, cluster, node_id)
+    directory = _directory_name(_need(document, "data_dir", str))
+    data_dir, moved = _data_dir(directory, base, target or base, cluster, node_id)
     listen = _table(document, "listen")
     listen_management = check_host_port(_need(listen, "listen.management", str), "listen.management")
     listen_raft = check_host_port(_need(listen, "listen.raft", str), "listen.raft")
@@ -139,7 +140,8 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     advertise = _advertise(document, listen_management, listen_raft, tls)
     table = _table(document, "security")
     tokens_file = _token_path(table, base, target or base)
-    hosts, proxies = (_optional(table, f"security.{key}", list) or [] for key in ("allowed_hosts", "trusted_proxies"))
+    hosts = _optional(table, "security.allowed_hosts", list) or []
+    proxies = _optional(table, "security.trusted_proxies", list) or []
     security, alarms = read_security(
         listen_management, advertise.management, hosts, proxies, tokens_file, tls, section="security."
     )
@@ -312,7 +314,9 @@ def read_tls(document: Mapping[str, object], base: Path, cluster: str) -> TlsSet
     if "tls" not in document:
         return None
     table = _table(document, "tls")
-    cert, key, ca = (setting_path(_need(table, f"tls.{name}", str), f"tls.{name}", base) for name in ("cert", "key", "ca"))
+    cert = setting_path(_need(table, "tls.cert", str), "tls.cert", base)
+    key = setting_path(_need(table, "tls.key", str), "tls.key", base)
+    ca = setting_path(_need(table, "tls.ca", str), "tls.ca", base)
     mode = _optional(table, "tls.mode", str) or "require"
     if mode not in {"require", "allow"}:
         raise ConfigError(f"tls.mode must be 'require' or 'allow', not {mode!r}")
@@ -446,14 +450,14 @@ _OUTSIDE = ("cluster", "node_id", "data_dir")
 
 def _only(table: Mapping[str, object], where: str, known: list[str]) -> None:
     for key, value in table.items():
-        if key not in known:
-            inner = (
-                next((name for name in _OUTSIDE if name in value), None) if isinstance(value, dict) and not where else None
-            )
-            if inner is not None:
-                raise ConfigError(f"{inner} is in [{key}]; move it above the first [section], and remove that line")
-            _check_not_misplaced(where, key)
-            raise ConfigError(f"{where}{key} is not a setting{nearest(key, known)}")
+        if key in known:
+            continue
+        if isinstance(value, dict) and not where:
+            for inner in _OUTSIDE:
+                if inner in value:
+                    raise ConfigError(f"{inner} is in [{key}]; move it above the first [section], and remove that line")
+        _check_not_misplaced(where, key)
+        raise ConfigError(f"{where}{key} is not a setting{nearest(key, known)}")
 
 
 def _check_not_misplaced(where: str, key: str) -> None:
@@ -533,7 +537,8 @@ def _token_path(table: Mapping[str, object], base: Path, target: Path) -> Path |
         written = _optional(table, "security.tokens", str)
         if written is None:
             return None
-        path, other = setting_path(written, "security.tokens", base), setting_path(written, "security.tokens", target)
+        path = setting_path(written, "security.tokens", base)
+        other = setting_path(written, "security.tokens", target)
     except ConfigError as error:
         raise TokensSettingError(str(error)) from error
     return other if other.exists() and not path.exists() else path
@@ -571,7 +576,9 @@ def _node_id(value: int, where: str) -> NodeId:
 def check_host_port(value: str, where: str) -> str:
     """Return `value` if it is host:port. `where` names the setting in the error."""
     host, _, port = value.rpartition(":")
-    if not host or not port.isdecimal() or not 0 <= int(port) <= 65535 or "/" in host or (":" in host and host[0] != "["):
+    lacks_brackets = ":" in host and not host.startswith("[")
+    is_host = bool(host) and "/" not in host and not lacks_brackets
+    if not (is_host and port.isdecimal() and int(port) <= 65535):
         raise ConfigError(f"{where} must be host:port (an IPv6 host in brackets), not {value!r}")
     return value
 
@@ -582,5 +589,5 @@ def _url(value: str, where: str) -> None:
         sound = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
     except ValueError:
         sound = False
-    if not sound or " " in value or "?" in value or "#" in value or "@" in value:
+    if not sound or any(character in value for character in " ?#@"):
         raise ConfigError(f"{where} must be a URL such as http://127.0.0.1:9101, not {value!r}")

@@ -146,7 +146,8 @@ def _question(node_id: NodeId, found: Evidence) -> str:
     if later:
         what += f"\nnode {later[0]} runs on a copy with later entries: accept that copy first"
     if found.silent:
-        gone = f"node{'s' * (len(found.silent) > 1)} {' and '.join(map(str, found.silent))}"
+        noun = "nodes" if len(found.silent) > 1 else "node"
+        gone = f"{noun} {' and '.join(map(str, found.silent))}"
         what += f"\ncontinue only if {gone} will not return, and no later copy of node {node_id} exists"
     if not found.knows_members:
         what += f"\ncontinue only if node {node_id} has not run on another directory since this copy was taken"

@@ -35,11 +35,13 @@ def check_apart(file: Path, management: str, raft: str) -> None:
         ConfigError: The two addresses are the same address, possibly written differently.
     """
     try:
-        (family, (host, port)), (other_family, (other_host, other_port)) = _resolved(management), _resolved(raft)
+        family, (host, port) = _resolved(management)
+        other_family, (other_host, other_port) = _resolved(raft)
     except (socket.gaierror, UnicodeError):
         return
-    hosts = {host, other_host}
-    if (family, port) == (other_family, other_port) and port != 0 and (len(hosts) == 1 or hosts & _ANY_HOST):
+    is_same_port = family == other_family and port == other_port and port != 0
+    hosts_overlap = host == other_host or host in _ANY_HOST or other_host in _ANY_HOST
+    if is_same_port and hosts_overlap:
         raise ConfigError(
             f"{file}: listen.management ({management}) and listen.raft ({raft}) are the same address: give each a port of its own"
         )

@@ -20,7 +20,7 @@ from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import DirectoryLocked, NoSuchDirectory
-from raft_engine.lifecycle.offline_backup import save_offline
+from raft_engine.lifecycle.offline_backup import SavedOffline, save_offline
 from raft_engine.storage.files import disk_errors
 from raft_engine.storage.inspect.lock_holder import holder_of
 
@@ -66,14 +66,21 @@ def run(options: argparse.Namespace) -> int:
         raise DirectoryLocked(f"process {holder} has this data directory open", path=str(directory), hint=hint)
     with disk_errors("saving a backup", Path(options.file)):
         saved = save_offline(directory, Path(options.file), skip_damaged=options.skip_damaged)
+    _report(saved, options.file)
+    return DAMAGED if saved.may_lack_entries or saved.left_out else DONE
+
+
+def _report(saved: SavedOffline, path: str) -> None:
     for problem in saved.problems:
         say(f"warning: damage in {problem['path']}: {problem['message']}")
-    keys = f"{saved.keys:,} key{'s' * (saved.keys != 1)}"
-    doubt = f"entries from {saved.committed.index + 1} on may never have been committed"
-    say(f"saved {keys}, up to entry {saved.last.index}; {'all are committed' if saved.committed == saved.last else doubt}")
+    keys = "1 key" if saved.keys == 1 else f"{saved.keys:,} keys"
+    if saved.committed == saved.last:
+        certainty = "all are committed"
+    else:
+        certainty = f"entries from {saved.committed.index + 1} on may never have been committed"
+    say(f"saved {keys}, up to entry {saved.last.index}; {certainty}")
     if saved.may_lack_entries:
         say(f"warning: the backup is incomplete: because of the damage, any entries after {saved.last.index} are left out")
     say_left_out(saved.left_out)
-    file = quote(options.file)
+    file = quote(path)
     say(f"next: raftctl backup list {file}, raftctl backup restore-keys {file} …")
-    return DAMAGED if saved.may_lack_entries or saved.left_out else DONE

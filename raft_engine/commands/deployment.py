@@ -18,6 +18,9 @@ def deployment_of(config: Path | None, directory: Path | None) -> Deployment:
     if config is None and directory is not None and directory.name == "data":
         config = directory.with_name("node.toml")
     named = {os.path.realpath(path) for path in (config, directory) if path is not None and os.path.lexists(path)}
-    if named & {*map(os.path.realpath, (SERVICE_CONFIG, SERVICE_DATA))} and os.path.lexists(_UNIT):
+    of_service = {os.path.realpath(SERVICE_CONFIG), os.path.realpath(SERVICE_DATA)}
+    if named & of_service and os.path.lexists(_UNIT):
         return SHIPPED
-    return Deployment(printable(str(config.absolute()))) if config is not None and os.path.lexists(config) else Deployment()
+    if config is None or not os.path.lexists(config):
+        return Deployment()
+    return Deployment(printable(str(config.absolute())))

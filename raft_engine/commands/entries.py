@@ -20,10 +20,12 @@ def entry_range(text: str) -> tuple[LogIndex, LogIndex]:
     match = _RANGE.fullmatch(text)
     if match is None or text == "..":
         raise argparse.ArgumentTypeError(f"{text!r} is not a range of entries such as 1100..1180, 1100.., ..1180 or 1180")
-    first, last = (match[3], match[3]) if match[3] else (match[1] or "1", match[2] or str(LAST))
-    if int(first) > int(last) or int(last) > LAST:
+    start, end, only = match.groups()
+    first = int(only or start or 1)
+    last = int(only or end or LAST)
+    if first > last or last > LAST:
         raise argparse.ArgumentTypeError(f"{text!r} is an empty range: its start is after its end")
-    return LogIndex(int(first)), LogIndex(int(last))
+    return LogIndex(first), LogIndex(last)
 
 
 def entry_head(entry: Entry) -> dict[str, Any]:

@@ -12,5 +12,7 @@ def say(sentence: str) -> None:
 
 def say_left_out(left_out: LeftOut | None) -> None:
     """Name the damaged keys that a state lacks, if there are any."""
-    for line in left_out.lines if left_out is not None else ():
+    if left_out is None:
+        return
+    for line in left_out.lines:
         say(f"warning: {printable(line)}")

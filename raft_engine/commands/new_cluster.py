@@ -109,9 +109,7 @@ def run(options: argparse.Namespace) -> int:
             tls = NodeTls(load_or_refuse(config.tls, config.node_id))
             members = members_of(options.join, site.directory, identity, tls)
             _check_id(site, options.join, members)
-        old_id = site.node_id if identity is None else identity.node_id
-        what = f"moves all data of node {old_id} aside, including its vote, and makes the node part of another cluster"
-        if identity is not None and identity.has_promised and not said_yes(options, site.cluster, what):
+        if not _may_move_aside(options, site, identity):
             return not_confirmed(options)
         left_out: list[LeftOut] = []
         if plan is not None:
@@ -140,6 +138,14 @@ def _is_done(options: argparse.Namespace, plan: RecoveryPlan | None, identity: I
     if options.join is None:
         return False
     return has_joined(options.join, identity) or (was_interrupted and identity.cluster_id == options.join)
+
+
+def _may_move_aside(options: argparse.Namespace, site: Site, identity: Identity | None) -> bool:
+    """Return whether the node has nothing to lose, or the operator agrees."""
+    if identity is None or not identity.has_promised:
+        return True
+    what = f"moves all data of node {identity.node_id} aside, including its vote, and makes the node part of another cluster"
+    return said_yes(options, site.cluster, what)
 
 
 def _report_done(options: argparse.Namespace, site: Site, found: Locked, cluster_id: str) -> None:
@@ -203,8 +209,10 @@ def _check_id(site: Site, cluster_id: str, members: Membership | None) -> None:
     Raises:
         WouldLose: Another node of the cluster has this id.
     """
-    other = members.nodes.get(site.node_id) if members is not None else None
-    if members is None or other is None or other.raft == site.address.raft:
+    if members is None:
+        return
+    other = members.nodes.get(site.node_id)
+    if other is None or other.raft == site.address.raft:
         return
     free = max(members.nodes) + 1
     raise WouldLose(

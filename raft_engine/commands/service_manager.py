@@ -22,10 +22,12 @@ def notify(environment: Mapping[str, str], *messages: str) -> None:
     address = environment.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return
+    if address.startswith("@"):  # an abstract socket
+        address = "\0" + address[1:]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sending:
         sending.setblocking(False)
         with suppress(OSError):
-            sending.sendto("\n".join(messages).encode(), "\0" + address[1:] if address.startswith("@") else address)
+            sending.sendto("\n".join(messages).encode(), address)
 
 
 def sandbox_hint(environment: Mapping[str, str]) -> str:
@@ -43,7 +45,9 @@ def watchdog_s(environment: Mapping[str, str], pid: int) -> float | None:
     if environment.get("WATCHDOG_PID", str(pid)) != str(pid):
         return None
     limit = environment.get("WATCHDOG_USEC", "")
-    return int(limit) / 1e6 if limit.isascii() and limit.isdecimal() and int(limit) else None
+    if not (limit.isascii() and limit.isdecimal()) or int(limit) == 0:
+        return None
+    return int(limit) / 1e6
 
 
 async def feed_watchdog() -> None:

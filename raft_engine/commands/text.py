@@ -80,15 +80,19 @@ def _row(name: str, text: str) -> str:
 
 
 def _head(report: Report) -> list[str]:
-    holder = report["running_process"]
-    lines = [_row("directory", report["path"] + (f" (process {holder} has it open)" if holder is not None else ""))]
+    directory = report["path"]
+    if report["running_process"] is not None:
+        directory += f" (process {report['running_process']} has it open)"
+    lines = [_row("directory", directory)]
     identity = report["identity"]
     if identity is None:
         return [*lines, _row("identity", "-")]
     who = f"node {identity['node_id']} of cluster {identity['cluster']!r}, incarnation {identity['incarnation']}"
     lines += [_row("identity", who), _row("", f"process starts: {identity['boot_count']}; state: {identity['birth']}")]
     lines += [_row("", f"replaces cluster {cluster_id}") for cluster_id in identity["replaces"]]
-    return lines + ([_row("excluded", identity["excluded"])] if identity["excluded"] else [])
+    if identity["excluded"]:
+        lines.append(_row("excluded", identity["excluded"]))
+    return lines
 
 
 def _vote(hard_state: Report | None) -> list[str]:
@@ -96,8 +100,12 @@ def _vote(hard_state: Report | None) -> list[str]:
         return [_row("vote", "-")]
     vote = hard_state["vote"]
     recovery = hard_state["recovery"]
-    given = f"term {vote['term']}" + (f", for node {vote['node_id']}" if vote["node_id"] else "")
-    lines = [_row("vote", given + (", the leader of that term" if vote["committed"] else ""))]
+    given = f"term {vote['term']}"
+    if vote["node_id"]:
+        given += f", for node {vote['node_id']}"
+    if vote["committed"]:
+        given += ", the leader of that term"
+    lines = [_row("vote", given)]
     if recovery is not None:
         lines.append(_row("recovering", f"until its log holds {log_id_text(recovery['until'])}: {recovery['reason']}"))
     return lines
@@ -176,9 +184,9 @@ def _verdict(report: Report) -> list[str]:
 
 
 def _label(problem: Report) -> str:
-    return (
-        "LOST DATA" if (problem["part"], problem["kind"]) == ("state_machine", "lost_entries") else _KINDS[problem["kind"]]
-    )
+    if problem["part"] == "state_machine" and problem["kind"] == "lost_entries":
+        return "LOST DATA"
+    return _KINDS[problem["kind"]]
 
 
 def _place(problem: Report) -> str:

@@ -131,26 +131,18 @@ def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
         NewerFormat: A later version wrote the data.
         NoSuchDirectory: The path is not a data directory.
     """
-    if options.config is not None:
-        config = load_node_config(options.config)
-        path = config.data_dir
-        cluster = config.cluster
-        node_id = config.node_id
-    else:
-        path = options.directory
-        cluster = ""
-        node_id = NodeId(0)
+    config = None if options.config is None else load_node_config(options.config)
+    path = options.directory if config is None else config.data_dir
     if not path.is_dir():
         raise NoSuchDirectory("there is no such directory", path=str(path))
-    if options.config is None:
-        identity = load_identity(path, Files())
-        if identity is None:
-            raise NoSuchDirectory(
-                "this is not a data directory, or its identity is lost: check it with raft-engine inspect", path=str(path)
-            )
-        cluster = identity.cluster
-        node_id = identity.node_id
-    return path, cluster, node_id
+    if config is not None:
+        return path, config.cluster, config.node_id
+    identity = load_identity(path, Files())
+    if identity is None:
+        raise NoSuchDirectory(
+            "this is not a data directory, or its identity is lost: check it with raft-engine inspect", path=str(path)
+        )
+    return path, identity.cluster, identity.node_id
 
 
 def stopped_directory(path: Path, cluster: str, node_id: NodeId) -> contextlib.closing[DataDir]:

@@ -25,7 +25,8 @@ class CertificatePath(msgspec.Struct, frozen=True):
 
     @property
     def certificates(self) -> tuple[Certificate, ...]:
-        return (self.own, *self.intermediates, *([] if self.authority is None else [self.authority]))
+        sent = (self.own, *self.intermediates)
+        return sent if self.authority is None else (*sent, self.authority)
 
     @property
     def first_to_end(self) -> Certificate:

@@ -51,4 +51,5 @@ class EntryWaits:
 
 def stalled_members(waiting_ms: Mapping[int, float], limit_ms: float, leader: int, *, serves: bool) -> tuple[int, ...]:
     """Return the members that make no progress. A leader that is out of service is one: it answers no write."""
-    return tuple(node for node, waited_ms in waiting_ms.items() if waited_ms >= limit_ms or (node == leader and not serves))
+    out_of_service = None if serves else leader
+    return tuple(node for node, waited_ms in waiting_ms.items() if waited_ms >= limit_ms or node == out_of_service)

@@ -10,8 +10,10 @@ Stamp = tuple[int, int, int, int] | None
 
 def stamp_of(path: Path | None) -> Stamp:
     """Return a value that changes when the file at `path` is changed or replaced. Links are followed."""
+    if path is None:
+        return None
     try:
-        found = path.stat() if path is not None else None
+        found = path.stat()
     except OSError:
         return None
-    return None if found is None else (found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino)
+    return found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino

@@ -21,15 +21,16 @@ def expand(text: str, base: Path | None = None) -> Path:
     written = text.strip()
     if not written:
         raise ValueError("the path is empty")
-    if ("~" in written or "$" in written) and os.path.lexists((base or Path()) / written):
-        return (base or Path()) / written
+    base = base or Path()
+    if ("~" in written or "$" in written) and os.path.lexists(base / written):
+        return base / written
     path = _VARIABLE.sub(_value, written)
     if path.startswith("~"):
         home = os.path.expanduser(path)  # noqa: PTH111 (Path.expanduser needs a home to exist)
         if home.startswith("~"):
             raise ValueError(f"{text!r}: there is no home directory for that user")
         path = home
-    return (base or Path()) / path
+    return base / path
 
 
 def _value(match: re.Match[str]) -> str:

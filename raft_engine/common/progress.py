@@ -71,7 +71,8 @@ class ProgressBar:
             until: The share of the bar that is full when the phase ends.
         """
         if unit != self._unit:
-            self._unit, self._share_before_phase = unit, self._share
+            self._unit = unit
+            self._share_before_phase = self._share
         start = self._share_before_phase
         self._share = max(self._share, start + (until - start) * min(1.0, done / max(total, 1)))
         amount = f"{done:,} of {total:,} {unit}"

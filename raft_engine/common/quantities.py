@@ -34,15 +34,16 @@ def seconds(value: str | float) -> float:
     text = value.strip().lower()
     total = 0.0
     at = 0
-    last = float("inf")
-    while at < len(text):
-        part = _PART.match(text, at)
-        unit = _UNITS_S.get(part[2]) if part else None
-        if part is None or unit is None or unit >= last or (part[2] == "" and part.span() != (0, len(text))):
+    larger_unit = float("inf")
+    while part := _PART.match(text, at):
+        number, name = part.groups()
+        unit = _UNITS_S.get(name)
+        lacks_unit = not name and part[0] != text  # only a number that stands alone means seconds
+        if unit is None or unit >= larger_unit or lacks_unit:
             break
-        total = total + float(part[1]) * unit
+        total += float(number) * unit
         at = part.end()
-        last = unit
+        larger_unit = unit
     if not text or at < len(text):
         raise ValueError(f"{value!r} is not a duration; {DURATION_HINT}")
     return total

@@ -107,7 +107,9 @@ def decode_plan(data: bytes) -> RecoveryPlan:
     """
     try:
         outer: Any = json.loads(data)
-        known, content, checksum = outer["format"], outer["plan"], outer["sha256"]
+        known = outer["format"]
+        content = outer["plan"]
+        checksum = outer["sha256"]
         plan = msgspec.convert(content, RecoveryPlan) if known == FORMAT else None
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         is_report = '"identity"' in data[:PLAN_BYTES_MAX].decode("utf-8", "replace")

@@ -125,7 +125,12 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
         title = list(stage.titles.values())[step - 1]
         running = self.left_s(now) > 0
         operator = f"{self.operator}@{self.host}"
-        state = "has stopped" if not running else "is being undone" if stage.progress.undoing else "is running"
+        if not running:
+            state = "has stopped"
+        elif stage.progress.undoing:
+            state = "is being undone"
+        else:
+            state = "is running"
         return RunSummary(
             id=self.run[:_TEXT_MAX],
             running=running,

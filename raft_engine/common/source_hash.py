@@ -26,4 +26,4 @@ def hash_of_source(*classes: type, as_text: bool = False) -> bytes:
             source = b"".join(Path(inspect.getfile(cls)).read_bytes() for cls in classes)
     except (OSError, TypeError, KeyError):
         return b""
-    return source and hashlib.sha256(source).digest()
+    return hashlib.sha256(source).digest() if source else b""

@@ -58,7 +58,10 @@ def decode(data: bytes, name: str) -> str:
 
 def encoding_of(head: bytes) -> tuple[str, int]:
     """Return the encoding of a file that begins with `head`, and the length of its byte-order mark."""
-    return next(((encoding, len(mark)) for mark, encoding in _MARKS if head.startswith(mark)), (_without_mark(head), 0))
+    for mark, encoding in _MARKS:
+        if head.startswith(mark):
+            return encoding, len(mark)
+    return _without_mark(head), 0
 
 
 def read_text(path: Path) -> str:

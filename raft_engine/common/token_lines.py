@@ -41,10 +41,14 @@ class TokenLine(NamedTuple):
         A DNS name without an id gets one from its hash.
         """
         found = _WITH_ID.fullmatch(self.host)
-        return found[1] if found else (self.digest or hashlib.sha256(self.host.encode()).digest()).hex()[:ID_DIGITS]
+        if found:
+            return found[1]
+        digest = self.digest or hashlib.sha256(self.host.encode()).digest()
+        return digest.hex()[:ID_DIGITS]
 
     def __str__(self) -> str:
-        return f"{self.role} {self.name} {HOST_PREFIX + self.host if self.host else DIGEST_PREFIX + self.digest.hex()}"
+        credential = HOST_PREFIX + self.host if self.host else DIGEST_PREFIX + self.digest.hex()
+        return f"{self.role} {self.name} {credential}"
 
 
 def owner_of(host: str) -> str:
@@ -59,9 +63,7 @@ def parse_line(line: str) -> TokenLine | None:
     Raises:
         ValueError: The line is invalid. The message never quotes the line.
     """
-    words = line.split()
-    # a name may begin with `#`, so the second word starts no comment
-    words = words[: next((at for at, word in enumerate(words) if word.startswith("#") and at != 1), len(words))]
+    words = _without_comment(line.split())
     if not words:
         return None
     if len(words) == 4 and words[3] == "-":
@@ -75,9 +77,17 @@ def parse_line(line: str) -> TokenLine | None:
         return TokenLine(role, name, host=credential.removeprefix(HOST_PREFIX).lower())
     if not credential.startswith(DIGEST_PREFIX):
         raise ValueError("the third word must be sha256: and 64 hex digits, not the token itself; or cert:NAME")
-    if not re.fullmatch("[0-9A-Fa-f]{64}", digits := credential.removeprefix(DIGEST_PREFIX)):
+    digits = credential.removeprefix(DIGEST_PREFIX)
+    if not re.fullmatch("[0-9A-Fa-f]{64}", digits):
         raise ValueError("the third word must be sha256: and 64 hex digits")
     return TokenLine(role, name, bytes.fromhex(digits))
+
+
+def _without_comment(words: list[str]) -> list[str]:
+    for at, word in enumerate(words):
+        if word.startswith("#") and at != 1:  # the second word is a name, which may begin with `#`
+            return words[:at]
+    return words
 
 
 def tag_of(lines: Iterable[TokenLine]) -> str:

@@ -18,7 +18,8 @@ def node_list(ids: Iterable[int], one: str = "", several: str = "") -> str:
     numbers = list(ids)
     if len(numbers) > 1:
         return f"nodes {listed(numbers)} {several}".rstrip()
-    return f"{f'node {numbers[0]}' if numbers else 'no node'} {one}".rstrip()
+    subject = f"node {numbers[0]}" if numbers else "no node"
+    return f"{subject} {one}".rstrip()
 
 
 def voter_sets(configs: Iterable[Iterable[int]], learners: Iterable[int] = ()) -> str:
