@@ -68,14 +68,14 @@ def tally_of(seed: int, setting: Setting) -> Tally:
     except SimulationFailed as failure:
         return Tally(1, failed=[seed], failure=f"seed {seed}: {failure.what}")
     return Tally(
-        1,
-        simulation.now / 1000,
-        len(simulation.acknowledged),
-        simulation.clients.reads,
-        simulation.returns.begun.total(),
-        simulation.returns.completed.copy(),
-        Counter(simulation.chaos.counts),
-        Counter(simulation.chaos.pairs),
+        seeds=1,
+        virtual_s=simulation.now / 1000,
+        acknowledged=len(simulation.acknowledged),
+        reads=simulation.clients.reads,
+        rejoins=simulation.returns.begun.total(),
+        returns=simulation.returns.completed.copy(),
+        kinds=Counter(simulation.chaos.counts),
+        pairs=Counter(simulation.chaos.pairs),
         hashes={seed: simulation.trace_hash.hexdigest()},
     )
 

@@ -210,7 +210,8 @@ class _Exploration(Generic[S, V]):
             if content is None or not self._subject.is_checked(path):
                 continue
             for offset in range(0, len(content), self._effort.bytes_every):
-                altered = content[offset] ^ (0xFF if offset % 2 else 1 << offset // 2 % 8)
+                one_bit = 1 << (offset // 2 % 8)
+                altered = content[offset] ^ (0xFF if offset % 2 else one_bit)
                 self._alter(path, offset, bytes([altered]), expected)
             for offset in range(0, len(content), SECTOR_BYTES):
                 for filling in (b"\0", b"\xa5"):

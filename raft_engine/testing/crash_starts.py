@@ -71,4 +71,5 @@ class Starts(Generic[V]):
             tuple(at for at, node in enumerate(loss.nodes) if node in files.read_nodes),
             tuple(at for at, node in enumerate(loss.nodes) if node in files.dated_nodes),
         )
-        self._by_layout.setdefault(loss.layout, {}).setdefault(questions, {})[questions.answers(loss)] = found
+        by_questions = self._by_layout.setdefault(loss.layout, {})
+        by_questions.setdefault(questions, {})[questions.answers(loss)] = found

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import random
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -69,16 +69,23 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
         raise CannotDraw
     if issubclass(cls, Enum):
         return chance.choice([*cls])
-    if cls in MAPPINGS or (is_abstract_collection(cls) and issubclass(cls, Mapping)):
-        key, item = (*arguments, *(() if arguments else (str,)), int if arguments else Any)[:2]
-        pairs = {inner(key): inner(item) for _ in range(count)}
+    if cls in MAPPINGS or cls in SEQUENCES or is_abstract_collection(cls):
+        return _collection(cls, arguments, count, inner)
+    return _instance(cls, chance, lambda name, of: chance.choice(examples[name]) if name in examples else inner(of))
+
+
+def _collection(cls: Any, arguments: tuple[Any, ...], count: int, draw_part: Callable[[Any], Any]) -> Any:
+    """Return a collection of `count` drawn items, or a tuple of the length that its annotation gives."""
+    first = arguments[0] if arguments else str
+    if issubclass(cls, Mapping):
+        unnamed = int if arguments else Any  # `Counter[str]` names only its keys
+        item = arguments[1] if len(arguments) > 1 else unnamed
+        pairs = {draw_part(first): draw_part(item) for _ in range(count)}
         return defaultdict(None, pairs) if cls is defaultdict else pairs
     if cls is tuple and arguments and ... not in arguments:
-        return tuple(map(inner, arguments))
-    if cls in SEQUENCES or is_abstract_collection(cls):
-        items = [inner(arguments[0] if arguments else str) for _ in range(count)]
-        return cls(items) if cls in SEQUENCES else items
-    return _instance(cls, chance, lambda name, of: chance.choice(examples[name]) if name in examples else inner(of))
+        return tuple(map(draw_part, arguments))
+    items = [draw_part(first) for _ in range(count)]
+    return cls(items) if cls in SEQUENCES else items
 
 
 def _instance(cls: Any, chance: random.Random, draw_field: Any) -> Any:
@@ -96,5 +103,8 @@ def _instance(cls: Any, chance: random.Random, draw_field: Any) -> Any:
     if any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in wanted) and not hints:
         raise CannotDraw
     named = [one for one in wanted if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)]
-    types = {one.name: hints.get(one.name, Any if one.annotation is one.empty else one.annotation) for one in named}
-    return cls(**{name: draw_field(name, annotation) for name, annotation in types.items()})
+    fields = {}
+    for one in named:
+        written = Any if one.annotation is one.empty else one.annotation
+        fields[one.name] = draw_field(one.name, hints.get(one.name, written))
+    return cls(**fields)

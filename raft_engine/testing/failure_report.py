@@ -57,7 +57,8 @@ class FailureReport:
     def __str__(self) -> str:
         failure = self.minimised.failure
         lines = [f"seed {self.schedule.seed} FAILED, with {self.code}", "", *_labelled("broken promise", failure.promise)]
-        lines += _labelled("", failure.meaning) if failure.meaning else []
+        if failure.meaning:
+            lines += _labelled("", failure.meaning)
         lines += [
             *_labelled("what was seen", failure.seen),
             *_labelled("when", f"{failure.at_ms:.1f} ms from the start, {failure.phase}"),
@@ -170,8 +171,10 @@ def parse_numbers(text: str) -> frozenset[int]:
     Raises:
         ValueError: The text has another format.
     """
+    if text == "none":
+        return frozenset()
     found: set[int] = set()
-    for part in text.split(",") if text != "none" else ():
+    for part in text.split(","):
         first, _, last = part.partition("..")
         found.update(range(int(first), int(last or first) + 1))
     return frozenset(found)
@@ -197,6 +200,6 @@ def _labelled(label: str, text: str) -> list[str]:
 
 def _size(failure: SimulationFailed, schedule: Schedule) -> str:
     count = len(set(failure.serials))
-    return (
-        f"{count} {'fault' if count == 1 else 'faults'} in {schedule.seconds:g} s{', then healing' if schedule.heal else ''}"
-    )
+    faults = "1 fault" if count == 1 else f"{count} faults"
+    healing = ", then healing" if schedule.heal else ""
+    return f"{faults} in {schedule.seconds:g} s{healing}"

@@ -93,9 +93,16 @@ focused ones.
 """
 _MEMBERSHIP = {"losses_per_s", "changes_per_s"}
 _TARGETED = [
-    *("contests_per_s", "coups_per_s", "ambush", "rejoins_per_s"),
-    *("crashes_per_s", "power_losses_per_s", "disk_crashes_per_s", "rot_per_s"),
-    *("partitions_per_s", "triggers_per_s"),
+    "contests_per_s",
+    "coups_per_s",
+    "ambush",
+    "rejoins_per_s",
+    "crashes_per_s",
+    "power_losses_per_s",
+    "disk_crashes_per_s",
+    "rot_per_s",
+    "partitions_per_s",
+    "triggers_per_s",
 ]
 """Each focused profile tests one guarantee."""
 _TIMEOUTS = [(150, 300, 50), (150, 200, 50), (1000, 2000, 100)]
@@ -116,8 +123,10 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     kinds = sorted(_KINDS.keys() - (_MEMBERSHIP if chance.random() < 0.5 else set()))
     if mode == "storm":
         happening = [kind for kind in kinds if chance.random() < 0.7]
+    elif mode == "mixed":
+        happening = chance.sample(kinds, 4)
     else:
-        happening = chance.sample(kinds, 4) if mode == "mixed" else [choose(_TARGETED)]
+        happening = [choose(_TARGETED)]
     shortest, longest, heartbeat = choose(_TIMEOUTS)
     faults = replace(
         CALM,

@@ -208,21 +208,28 @@ class _Run:
             self.commands.append((self.history[-1], request.data))
         except (NotYetSupported, Rejected, UnknownCall) as error:
             programs = {machine.raft_program() for machine in self.cluster.nodes.values()}
-            if not (may_wait and isinstance(error, NotYetSupported) and programs != {client.raft_program()}):
+            is_mixed = programs != {client.raft_program()}
+            if not (may_wait and is_mixed and isinstance(error, NotYetSupported)):
                 raise self.failed(f"the call is refused: {error}") from error
             self.history.pop()
             return
+        self._compare_results(request, node, results)
+
+    def _compare_results(self, request: Request, node: int, results: Mapping[int, object]) -> None:
+        """Check that all members with the program of `node` had the same result."""
         own = self.cluster.nodes[node].raft_program()
         same = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == own]
         for other in same:
             if _comparable(results[other]) != _comparable(results[node]):
-                one, two = (_shown(request, results[each]) for each in (node, other))
+                one = _shown(request, results[node])
+                two = _shown(request, results[other])
                 raise self.failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
 
     def _request(self, client: Replicated, examples: Mapping[str, Sequence[Any]]) -> Request | None:
         """Draw a call. Return None if the caller's own code refuses the arguments."""
         methods = [*client.raft_state.commands.values(), *client.raft_state.queries.values()]
-        methods = sorted([method for method in methods if not method.is_built_in] or methods, key=lambda method: method.name)
+        own = [method for method in methods if not method.is_built_in]
+        methods = sorted(own or methods, key=lambda method: method.name)
         if not methods:
             return None
         method = self.chance.choice(methods)
@@ -241,7 +248,8 @@ class _Run:
             request = Request(client.raft_codec, method, arguments)
         except Rejected:
             return None
-        self.history.append(f"{method.name}({', '.join(f'{name}={value!r}' for name, value in arguments.items())})")
+        written = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
+        self.history.append(f"{method.name}({written})")
         return request
 
     def restart(self, node: int, make: Make, what: str, *, replays: bool = False) -> None:
@@ -280,9 +288,9 @@ class _Run:
 
 
 def _shown(request: Request, outcome: object) -> object:
-    return (
-        outcome.error if isinstance(outcome, Failure) else request.finish(outcome) if isinstance(outcome, Reply) else outcome
-    )
+    if isinstance(outcome, Failure):
+        return outcome.error
+    return request.finish(outcome) if isinstance(outcome, Reply) else outcome
 
 
 def _reorder_sets(values: Any) -> None:

@@ -92,7 +92,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _one(options: argparse.Namespace) -> int:
     """Run one seed, or only some of its faults. Explain the failure if it fails."""
-    without = options.without or frozenset() if options.only is None else AllBut(options.only)
+    without = (options.without or frozenset()) if options.only is None else AllBut(options.only)
     schedule = Schedule(options.seed, options.seconds, heal=not options.no_heal, without=without)
     is_exact = options.without is not None or options.only is not None or options.no_heal
     text = _explained(schedule, options, 0.0 if is_exact else BUDGET_S)

@@ -287,7 +287,8 @@ class Cluster:
             elif isinstance(command, Report):
                 self.say(f"  {number} reports {command.event}: {command.detail}")
             elif isinstance(command, Respond | RespondReads):
-                for ticket in [command.ticket] if isinstance(command, Respond) else command.tickets:
+                tickets = [command.ticket] if isinstance(command, Respond) else command.tickets
+                for ticket in tickets:
                     self.say(f"  {number} answers {self._tickets[ticket]}: {describe_outcome(command.outcome)}")
             elif isinstance(command, RespondWrites):
                 for ticket, log_id, result in command.writes:
@@ -389,7 +390,8 @@ def describe(message: Message) -> tuple[str, str]:
     """Return the kind of a message, by which a scenario selects it, and the rest of its line."""
     if isinstance(message, VoteRequest):
         kind = "PreVote" if message.pre_vote else "Vote"
-        return kind, f"T{message.term} last={short(message.last_log_id)}{' transfer' * message.leadership_transfer}"
+        transfer = " transfer" if message.leadership_transfer else ""
+        return kind, f"T{message.term} last={short(message.last_log_id)}{transfer}"
     if isinstance(message, VoteResponse):
         kind = "PreVote" if message.pre_vote else "Vote"
         if message.granted:
@@ -432,7 +434,9 @@ def describe_outcome(outcome: Outcome) -> str:
     if isinstance(outcome, Refusal):
         return f"refused ({outcome.code}): {outcome.detail}"
     assert isinstance(outcome, TriggerOutcome)
-    return f"{'done' if outcome.changed else 'unchanged'}{'' if outcome.observed else ', not seen yet'}: {outcome.detail}"
+    state = "done" if outcome.changed else "unchanged"
+    unseen = "" if outcome.observed else ", not seen yet"
+    return f"{state}{unseen}: {outcome.detail}"
 
 
 def describe_hard_state(hard_state: HardState) -> str:

@@ -223,7 +223,9 @@ def again(cluster: Cluster, words: Words) -> None:
 def drop(cluster: Cluster, words: Words) -> None:
     """drop [1->2] [Kind] [count=K] [last]: lose the selected messages in flight."""
     # without arguments, empty the links
-    for flight in _flights(cluster, words) if words or cluster.flights else []:
+    if not (words or cluster.flights):
+        return
+    for flight in _flights(cluster, words):
         cluster.flights.remove(flight)
         cluster.say(f"lost {flight}")
 
@@ -251,8 +253,9 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
     if not found:
         there = "; ".join(map(str, cluster.flights)) or "nothing"
         raise ScenarioError(f"no message in flight matches; in flight: {there}")
-    count = int(line.number("count", 1 if line.flags else len(found)))
-    return found[len(found) - count :] if line.flags else found[:count]
+    if "last" in line.flags:
+        return found[len(found) - int(line.number("count", 1)) :]
+    return found[: int(line.number("count", len(found)))]
 
 
 def flush(cluster: Cluster, words: Words) -> None:
@@ -525,13 +528,17 @@ def status(cluster: Cluster, words: Words) -> None:
             continue
         metrics = actor.engine.metrics(cluster.time(actor))
         ends = f"last={short(metrics.last_log)} committed={metrics.committed.index} applied={metrics.applied.index}"
-        extra = f" snapshot={metrics.snapshot.index}" if metrics.snapshot.index else ""
-        extra += f" purged={metrics.purged.index}" if metrics.purged.index else ""
+        extra = ""
+        if metrics.snapshot.index:
+            extra += f" snapshot={metrics.snapshot.index}"
+        if metrics.purged.index:
+            extra += f" purged={metrics.purged.index}"
         if metrics.transfer_to is not None:
             extra += f" transfer to {metrics.transfer_to}"
         cluster.say(f"{actor.number} {metrics.state} T{metrics.term} leader={metrics.leader or '-'} {ends}{extra}")
         leader = actor.engine.state.leader
-        for peer, progress in sorted(leader.progress.items()) if leader is not None else ():
+        targets = {} if leader is None else leader.progress
+        for peer, progress in sorted(targets.items()):
             shown = metrics.replication[peer.node_id].state if metrics.replication else progress.mode.value
             cluster.say(f"  {peer.node_id}: {shown} {_describe_progress(progress, cluster.time(actor))}")
         for alarm in metrics.alarms:
@@ -544,7 +551,9 @@ def _describe_progress(progress: Progress, now: float) -> str:
         words.append(f"inflight={len(progress.inflight)}")
     if progress.snapshot is not None:
         words.append(f"sent={progress.snapshot_offset} of {progress.snapshot.size_bytes}")
-    return " ".join(words) + " armed" * progress.is_armed(now)
+    if progress.is_armed(now):
+        words.append("armed")
+    return " ".join(words)
 
 
 def members(cluster: Cluster, words: Words) -> None:

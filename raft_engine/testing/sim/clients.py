@@ -186,7 +186,12 @@ class Clients:
         node = node or self._simulation.choose_node(self._leader, chance)
         if node.engine is None:
             return
-        mode = "lease" if roll < 0.45 else "index" if roll < 0.9 else "stale"
+        if roll < 0.45:
+            mode = "lease"
+        elif roll < 0.9:
+            mode = "index"
+        else:
+            mode = "stale"
         operation = ClientOperation(client, "get", key, None, None, self._simulation.now, node.node_id, mode)
         if mode == "stale":
             self._see(operation, node)

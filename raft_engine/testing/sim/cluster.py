@@ -193,21 +193,23 @@ class SimCluster(ABC):
     def reconnect_all(self) -> None:
         """Tell every node which of its peers it can reach."""
         for one in (*self.nodes.values(), *self.clones):
-            if one.engine is None:
+            if one.engine is not None:
+                self._reconnect(one)
+
+    def _reconnect(self, one: SimNode) -> None:
+        known = one.handshakes.boots.known if one.handshakes is not None else {}
+        for peer in sorted(one.state.membership.members() or known):
+            other = self.nodes[peer.node_id]
+            if one.node_id == peer.node_id or other.engine is None:
                 continue
-            known = one.handshakes.boots.known if one.handshakes is not None else {}
-            for peer in sorted(one.engine.state.membership.members() or known):
-                other = self.nodes[peer.node_id]
-                if one.node_id == peer.node_id or other.engine is None:
-                    continue
-                if not (self.network.linked(one.node_id, other.node_id) and one.can_connect and other.can_connect):
-                    continue
-                if other.me != peer:
-                    one.feed(PeerReplaced(peer, other.me.incarnation))
-                elif peer not in one.engine.state.connected and (one.handshakes is None or one.handshakes.dial(other)):
-                    one.feed(PeerConnected(peer))
-                if one.engine is None:
-                    break
+            if not (self.network.linked(one.node_id, other.node_id) and one.can_connect and other.can_connect):
+                continue
+            if other.me != peer:
+                one.feed(PeerReplaced(peer, other.me.incarnation))
+            elif peer not in one.state.connected and (one.handshakes is None or one.handshakes.dial(other)):
+                one.feed(PeerConnected(peer))
+            if one.engine is None:  # the event has ended its process
+                return
 
     def answers_at_address(self, node_id: NodeId, asker: SimNode) -> tuple[PeerId, Lineage, bool] | None:
         """Return the node and boot that answer at this node's address, and whether that node runs
@@ -232,13 +234,14 @@ class SimCluster(ABC):
         lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
 
         def arrive() -> None:
-            if other.start_number == start_number and (
-                other.handshakes is None or other.handshakes.accepts_message(node, lineage, message)
-            ):
+            if other.start_number != start_number:
+                return
+            if other.handshakes is None or other.handshakes.accepts_message(node, lineage, message):
                 other.feed(event)
 
         if self.now < max(node.drops_large_until, self.nodes[target.node_id].drops_large_until):
             is_large = isinstance(message, SnapshotChunk) or (isinstance(message, AppendRequest) and message.entries)
-            if is_large and (way := (node.node_id, target.node_id)) not in self.network.cut:
+            way = (node.node_id, target.node_id)
+            if is_large and way not in self.network.cut:
                 self.at(BLOCKED_MS, self.network.close([way]))
         self.network.send(self.faults, node.node_id, target.node_id, arrive, message)

@@ -385,16 +385,21 @@ class Copies:
         states = [other.state for other in nodes.values() if other.engine is not None]
         memberships = [stored.membership for state in states for stored in state.memberships]
         configs = [config for membership in memberships for config in membership.configs]
-        away = sum(
-            other.takes_no_part or other.is_put_back or other.is_outdated or _recovers(other) for other in nodes.values()
-        )
-        return (
-            self._is_sound(node)
-            and not any(other.broken or other.is_rotten for other in nodes.values())
-            and all(nodes[peer.node_id].me == peer for membership in memberships for peer in membership.members())
-            and bool(configs)
-            and away < min([1 if alone else len(nodes), *((len(config) - 1) // 2 for config in configs)])
-        )
+        if not configs or not self._is_sound(node):
+            return False
+        if any(other.broken or other.is_rotten for other in nodes.values()):
+            return False
+        members = {peer for membership in memberships for peer in membership.members()}
+        if any(nodes[peer.node_id].me != peer for peer in members):
+            return False
+        minority = min((len(config) - 1) // 2 for config in configs)
+        away_max = min(minority, 1 if alone else len(nodes))
+        return sum(map(_is_away, nodes.values())) < away_max
+
+
+def _is_away(node: SimNode) -> bool:
+    """Return whether a quorum cannot count on the node's data."""
+    return node.takes_no_part or node.is_put_back or node.is_outdated or _recovers(node)
 
 
 def _recovers(node: SimNode) -> bool:

@@ -265,7 +265,8 @@ class SimDisk:
     def copy(self) -> SimDisk:
         """Return a disk in the same state, without processes and without a journal."""
         other = SimDisk(capacity_bytes=self.capacity_bytes)
-        other.visible, other.durable = self.visible.copy(), self.durable.copy()
+        other.visible = self.visible.copy()
+        other.durable = self.durable.copy()
         other.pending = list(self.pending)
         other._next_node = self._next_node
         return other
@@ -325,7 +326,10 @@ class SimDisk:
         taken: list[Change] = []
         left: list[Change] = []
         for change in self.pending:
-            (taken if _is_about(change, node) else left).append(change)
+            if _is_about(change, node):
+                taken.append(change)
+            else:
+                left.append(change)
         self.pending = left
         return taken
 

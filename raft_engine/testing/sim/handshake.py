@@ -87,7 +87,8 @@ class Handshakes:
         )
         if is_member and not self.boots.is_known(peer, lineage):
             found = self._node.ask_address(peer.node_id)
-            if not (is_wiped if found is None else self.boots.is_at_its_address(peer, lineage, *found)):
+            is_confirmed = is_wiped if found is None else self.boots.is_at_its_address(peer, lineage, *found)
+            if not is_confirmed:
                 return False
         stale = self.boots.why_stale(peer, lineage, learn=False)
         if stale:

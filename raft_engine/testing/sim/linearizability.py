@@ -205,7 +205,8 @@ class _Search:
     def _place(self, number: int) -> None:
         self.placed[number] = 1
         self.bits |= 1 << number
-        self.done += number < len(self.known)
+        if number < len(self.known):
+            self.done += 1
 
     def _take_back(self, number: int) -> None:
         self.placed[number] = 0
@@ -241,12 +242,12 @@ class _Search:
         upto = self._first_return()
         looking = [self.known[number] for number in found]
         wanted = {item.result for item in looking if item.action == "get"}
-        any_change = any(item.action == "cas" or (item.action == "delete" and item.result is not None) for item in looking)
+        any_change = any(map(_reads_and_writes, looking))
         for number in range(len(self.known), len(self.all)):
             item = self.all[number]
             if item.called > upto:
                 break
-            leaves = ABSENT if item.action == "delete" else item.argument
+            leaves = _written_by(item)
             # An unanswered write that no read observes before the next write need not have
             # happened.
             if not self.placed[number] and (any_change or leaves in wanted or leaves in self.compared):
@@ -289,7 +290,8 @@ def _step(state: Hashable, operation: Operation) -> Hashable:
         return state if operation.result == state else _IMPOSSIBLE
     if action == "delete":
         looked = answered and operation.result is not None
-        return ABSENT if not looked or operation.result == (state is not ABSENT) else _IMPOSSIBLE
+        existed = state is not ABSENT
+        return _IMPOSSIBLE if looked and operation.result != existed else ABSENT
     writes = state == operation.expected
     if not answered:
         # without effect, the operation does not matter
@@ -306,11 +308,20 @@ def _that_matter(operations: Sequence[Operation], answered: Sequence[Operation])
     saw need not have happened.
     """
     found = [item for item in operations if item.returned is None and item.action != "get"]
-    if any(item.action == "cas" or (item.action == "delete" and item.result is not None) for item in answered):
+    if any(map(_reads_and_writes, answered)):
         return found
     compared = {item.expected for item in found if item.action == "cas"}
     seen = {item.result for item in answered if item.action == "get"} | compared
-    return [item for item in found if (ABSENT if item.action == "delete" else item.argument) in seen]
+    return [item for item in found if _written_by(item) in seen]
+
+
+def _reads_and_writes(operation: Operation) -> bool:
+    """Return whether an operation is a write whose answer depends on the value before it."""
+    return operation.action == "cas" or (operation.action == "delete" and operation.result is not None)
+
+
+def _written_by(operation: Operation) -> Hashable:
+    return ABSENT if operation.action == "delete" else operation.argument
 
 
 # -- stale reads -----------------------------------------------------------------------------------

@@ -283,7 +283,8 @@ class Nemesis:
             if not is_same or lost <= 0 or self._simulation.chaos.is_over or not self.may_be_put_back(node):
                 return
             self._simulation.crash(node, power=True, how="stopped")
-            node.disk.visible, node.disk.durable = image.copy(), image
+            node.disk.visible = image.copy()
+            node.disk.durable = image
             node.disk.pending.clear()
             node.hold(SavedDisk(node.disk, promised, unreported, me))
             self._simulation.note_fault(serial, "rollback", node.me, f" loses {lost} entries")

@@ -216,7 +216,7 @@ class SimNode:
         """How much longer each sync of the log takes (`sim/slowness`)."""
         self.slowness = 1.0
         """The longest sync of this disk, as a share of `Faults.fsync_ms_max`."""
-        self.dice = simulation.chaos.stream(f"node {node_id}" + f" clone {clone}" * bool(clone))
+        self.dice = simulation.chaos.stream(f"node {node_id} clone {clone}" if clone else f"node {node_id}")
         self.rate = 1.0
         self._clock_since = 0.0
         self._clock_base = 1000.0
@@ -508,14 +508,16 @@ class SimNode:
         data_dir.log.verify()
         found = DiskImage(restored.hard_state, restored.purged, entries)
         self.simulation.checks.recovered(self, found)
-        self.view, self.durable = found, found.copy()
+        self.view = found
+        self.durable = found.copy()
         self.unreported.clear()
         self.is_rotten = False  # every byte of the log was verified
 
     def hold(self, held: SavedDisk) -> None:
         """Replace the disk, with the record of its durable data. No process may run."""
         self.disk = held.disk
-        self.durable, self.view = held.durable.copy(), held.durable.copy()
+        self.durable = held.durable.copy()
+        self.view = held.durable.copy()
         self.unreported = deque(held.unreported)
         self.open_process()
 

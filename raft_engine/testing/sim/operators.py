@@ -65,14 +65,11 @@ class Operators:
         """
         state = leader.state
         nodes = self._simulation.nodes
-        return (
-            not state.membership.is_joint
-            and state.effective.log_id.index <= state.committed
-            and all(nodes[peer.node_id].me == peer for peer in state.membership.members())
-            and not any(node.under_repair or node.broken or node.is_rotten or node.takes_no_part for node in nodes.values())
-            and not any(node.is_put_back or node.is_outdated for node in nodes.values())
-            and not any(node.durable.hard_state.recovery or node.view.hard_state.recovery for node in nodes.values())
-        )
+        if state.membership.is_joint or state.effective.log_id.index > state.committed:
+            return False
+        if any(nodes[peer.node_id].me != peer for peer in state.membership.members()):
+            return False
+        return all(map(_is_healthy, nodes.values()))
 
     # -- rejoin: the vote is kept ------------------------------------------------------------------
 
@@ -238,6 +235,13 @@ class Operators:
         finally:
             node.disk.kill()
         return True
+
+
+def _is_healthy(node: SimNode) -> bool:
+    is_damaged = node.under_repair or node.broken or node.is_rotten
+    is_set_back = node.takes_no_part or node.is_put_back or node.is_outdated
+    recovers = node.durable.hard_state.recovery or node.view.hard_state.recovery
+    return not (is_damaged or is_set_back or recovers)
 
 
 def _is_known(leader: SimNode, node: SimNode) -> bool:

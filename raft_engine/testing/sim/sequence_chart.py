@@ -93,10 +93,7 @@ class Recorder:
             head = event_text.message(event.message) + (f" [sent {age:.0f} ms before]" if age > OLD_MS else "")
         else:
             head = event_text.notice(node, event)
-            is_news = bool(texts) if isinstance(event, LogIoFlushed) else bool(texts or head)
-            is_news = is_news and not (
-                isinstance(event, ClientWritesRequested | ReadsRequested) and set(texts) <= _SENT_AWAY
-            )
+            is_news = _is_news(event, head, texts)
         for command in commands:
             if isinstance(command, SendMessage | ReplicateEntries):
                 sent = command.message if isinstance(command, SendMessage) else command
@@ -119,20 +116,20 @@ class Recorder:
         self._roles[node.node_id] = _ROLES.get(role, "|")
         pre_vote = candidate.term if candidate is not None and candidate.pre_vote else 0
         now = (role, state.term, state.committed, pre_vote)
-        before = self._known.get(node.node_id, now)
+        old_role, old_term, old_committed, old_pre_vote = self._known.get(node.node_id, now)
         self._known[node.node_id] = now
-        if (role, state.term) != before[:2]:
+        if role != old_role or state.term != old_term:
             if role is ServerState.LEADER:
                 yield f"LEADS T{state.term}"
             elif role is ServerState.CANDIDATE:
                 yield f"stands for election in T{state.term}"
-            elif before[0] in {ServerState.LEADER, ServerState.CANDIDATE}:
+            elif old_role in {ServerState.LEADER, ServerState.CANDIDATE}:
                 yield f"steps down to T{state.term}"
             else:
                 yield f"is in T{state.term}"
-        if pre_vote and pre_vote != before[3]:
+        if pre_vote and pre_vote != old_pre_vote:
             yield f"starts a pre-vote for T{pre_vote}"
-        if state.committed != before[2]:
+        if state.committed != old_committed:
             yield f"committed is {state.committed}"
 
     def _sent_at(self, source: NodeId, target: NodeId, message: Message, now: float) -> float:
@@ -192,6 +189,15 @@ def _lines(row: Row, ids: Sequence[NodeId], lane: int, width: int) -> Iterator[s
         yield f"{'':{_TIME_WIDTH}}{bare}  {piece}"[:width]
 
 
+def _is_news(event: Notice, head: str, texts: list[str]) -> bool:
+    """Return whether an event other than a message gets a row. `texts` are its effects."""
+    if isinstance(event, LogIoFlushed):
+        return bool(texts)
+    if isinstance(event, ClientWritesRequested | ReadsRequested):
+        return not set(texts) <= _SENT_AWAY
+    return bool(texts or head)
+
+
 def _lanes(row: Row, ids: Sequence[NodeId], lane: int) -> str:
     """Draw the columns: a mark for each node, an arrow for a message, a star for any other
     event.
@@ -211,6 +217,8 @@ def _lanes(row: Row, ids: Sequence[NodeId], lane: int) -> str:
     cells[low + 1 : high] = "-" * (high - low - 1)
     if row.lost:
         cells[(low + high) // 2] = "x"
+    elif target > source:
+        cells[target - 1] = ">"
     else:
-        cells[target - 1 if target > source else target + 1] = ">" if target > source else "<"
+        cells[target + 1] = "<"
     return "".join(cells)

@@ -36,8 +36,9 @@ class Stalls:
             return
         kind = dice.choice(STALL_KINDS)
         lasts = min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms
-        nodes = list(simulation.nodes.values())
-        sick = nodes if kind == "all_disks_crawl" else [leader if dice.random() < 0.7 else dice.choice(nodes)]
+        sick = list(simulation.nodes.values())
+        if kind != "all_disks_crawl":
+            sick = [leader if dice.random() < 0.7 else dice.choice(sick)]
         self._until = simulation.now + lasts
         simulation.note_fault(serial, kind, [node.node_id for node in sick], f" for {lasts:.0f} ms")
         for node in sick:

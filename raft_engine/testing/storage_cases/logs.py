@@ -487,7 +487,8 @@ def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) 
         last = model[-1].log_id if model else purged
         choice = chance.random()
         if choice < 0.6:
-            term += chance.random() < 0.1
+            if chance.random() < 0.1:
+                term += 1
             added = [entry(term, last.index + 1 + i, bytes(chance.randrange(200))) for i in range(chance.randrange(1, 12))]
             log.append(added)
             model += added
