@@ -206,6 +206,12 @@ def test_a_purge_up_to_a_missing_snapshot_names_no_entry_as_asked_for():
     assert "asked" not in " ".join(purge(None, snapshot=None).steps)
 
 
+@pytest.mark.parametrize("snapshots", [False, True])
+def test_a_limit_of_zero_purges_nothing(snapshots):
+    action = purge_log(session(), poll(), 1, 0, strict=False, snapshots=snapshots)
+    assert (action.requested.upto, action.has_work, action.first) == (0, False, None)
+
+
 def test_a_snapshot_of_one_entry_lets_that_entry_be_purged():
     assert purge(None, snapshot=log_id(1)).requested.upto == 1
 
