@@ -18,12 +18,13 @@ from raft_engine.common.backup_record import RECORD_KEY
 from raftctl.advice import Advice, see
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.trigger_rules import best_successor
+from raftctl.client.etcd import messages
 from raftctl.client.etcd.alarms import NUMBERS, code_of
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.messages import Member, Place, Status, hash_of, header_of, members_of, status_of
 from raftctl.client.etcd.naming import for_unstarted, initial_cluster_of, options_to_join
 from raftctl.client.etcd.polling import Poller
-from raftctl.client.etcd.protobuf import blobs, decode, encode, number
+from raftctl.client.etcd.protobuf import blobs, decode, encode
 from raftctl.client.etcd.usage import usage_of
 from raftctl.client.parallel import ask_each
 from raftctl.client.progress import ProgressSampler, await_last_entry
@@ -99,7 +100,8 @@ class EtcdClient:
     def heartbeat(self, *, wait_s: float) -> ActionReply:
         """Send a linearizable read to the leader, which makes the leader contact a quorum."""
         leader = self._leader()
-        self._ask(leader.node_id, "KV/Range", encode({1: b"\0", 3: 1, 8: 1}), max(wait_s, self._call_s))
+        request = messages.range_request(b"\0", limit=1, keys_only=True)
+        self._ask(leader.node_id, "KV/Range", request, max(wait_s, self._call_s))
         return _done("heartbeat", leader, f"a quorum confirmed that node {leader.node_id} leads term {leader.term}")
 
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
@@ -255,7 +257,7 @@ class EtcdClient:
     def members(self) -> tuple[Member, ...]:
         """Return the members that the present leader knows."""
         self.observe()
-        return members_of(self._read("Cluster/MemberList", encode({1: 1})))
+        return members_of(self._read("Cluster/MemberList", messages.member_list_request(linearizable=True)))
 
     def members_known_to(self, node: int) -> tuple[Member, ...]:
         """Return the members that one voter lists, however far behind it is."""
@@ -304,29 +306,28 @@ class EtcdClient:
 
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
         if consistency == "stale" and (member := (self._seen or self.observe()).view) is not None:
-            reply = self._ask(member.node_id, "KV/Range", encode({1: key, 7: 1}))
+            reply = self._ask(member.node_id, "KV/Range", messages.range_request(key, serializable=True))
         else:
-            reply = self._read("KV/Range", encode({1: key}))
-        found = [decode(item) for item in blobs(decode(reply), 2)]
+            reply = self._read("KV/Range", messages.range_request(key))
+        found = messages.range_of(reply).items
         if not found:
             raise CtlError("key_not_found", f"there is no key {key.decode('utf-8', 'replace')}")
-        return models.Value(b"".join(blobs(found[0], 5)), number(found[0], 3))
+        return models.Value(found[0].value, found[0].revision)
 
     def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> models.WriteReply:  # noqa: ARG002 (etcd has no request ids)
-        return self._write(key, 0 if create else revision, encode({2: encode({1: key, 2: value})}))
+        return self._write(messages.put_request(key, value, if_revision=0 if create else revision))
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:  # noqa: ARG002 (as above)
-        return self._write(key, revision, encode({3: encode({1: key})}))
+        return self._write(messages.delete_request(key, if_revision=revision))
 
-    def _write(self, key: bytes, revision: int | None, operation: bytes) -> models.WriteReply:
-        """Carry out `operation` if the key has this revision. An absent key has the revision 0, and None is no condition.
+    def _write(self, transaction: bytes) -> models.WriteReply:
+        """Send a transaction.
 
         Raises:
             CtlError: `precondition_failed` if the key has changed.
         """
-        compare = b"" if revision is None else encode({2: 2, 3: key, 6: revision})
-        reply = self._change("KV/Txn", encode({1: compare, 2: operation}))
-        if not number(decode(reply), 2):
+        reply = self._change("KV/Txn", transaction)
+        if not messages.has_succeeded(reply):
             raise CtlError("precondition_failed", "the key was changed meanwhile")
         return models.WriteReply(revision=header_of(reply).revision)
 
@@ -356,7 +357,8 @@ class EtcdClient:
 
     def is_compacted(self, node: int, revision: int) -> bool:
         """Return whether a member is known to have no history before this revision."""
-        reply = or_error(self._ask, node, "KV/Range", encode({1: b"\0", 4: max(1, revision - 1), 7: 1}))
+        request = messages.range_request(b"\0", revision=max(1, revision - 1), serializable=True)
+        reply = or_error(self._ask, node, "KV/Range", request)
         return isinstance(reply, CtlError) and reply.code == "digest_not_available"
 
     def compact(self, upto: int) -> ActionReply:
@@ -380,7 +382,7 @@ class EtcdClient:
     def _compact(self, upto: int) -> bool:
         """Send one request. Return False if the history was deleted already."""
         try:
-            self._change("KV/Compact", encode({1: upto, 2: 1}), _REWRITE_S)
+            self._change("KV/Compact", messages.compaction_request(upto, physical=True), _REWRITE_S)
         except CtlError as error:
             if "has been compacted" not in error.message:
                 raise
@@ -441,7 +443,7 @@ class EtcdClient:
         leader = self._leader()
         cleared = self.clear_alarms_if(lambda member, name: code_of(member, name, self._poller.numbers) in alarms)
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
-        reply = or_error(self._change, "Lease/LeaseGrant", encode({1: 1}))
+        reply = or_error(self._change, "Lease/LeaseGrant", messages.lease_request(ttl_s=1))
         if isinstance(reply, CtlError):
             raise CtlError(reply.code, f"{what}, but a write failed: {reply.message}", hint=reply.hint)
         return _done("clear_alarms", leader, f"{what}; writes are accepted", changed=cleared > 0)
@@ -453,18 +455,15 @@ class EtcdClient:
         """
         self.observe()
         count = 0
-        for data in blobs(decode(self._read("Maintenance/Alarm")), 2):
-            alarm = decode(data)
-            member = number(alarm, 1)
-            kind = number(alarm, 2)
+        for member, kind in messages.raised_alarms_of(self._read("Maintenance/Alarm")):
             if is_meant(member, NUMBERS.get(kind, "")):
-                self._change("Maintenance/Alarm", encode({1: 2, 2: member, 3: kind}))
+                self._change("Maintenance/Alarm", messages.clear_alarm_request(member, kind))
                 count += 1
         return count
 
     def confirmed_revision(self, node: int) -> int | None:
         """Return a member's revision once the member has every acknowledged write, or None if that cannot be confirmed."""
-        reply = or_error(self._ask, node, "KV/Range", encode({1: RECORD_KEY}))
+        reply = or_error(self._ask, node, "KV/Range", messages.range_request(RECORD_KEY))
         return None if isinstance(reply, CtlError) else header_of(reply).revision
 
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""The replies of etcd, as far as raftctl uses them.
+"""The requests and replies of etcd, as far as raftctl uses them.
 
 Source: api/etcdserverpb/rpc.proto in etcd's repository.
 """
@@ -10,10 +10,14 @@ from typing import Final
 
 import msgspec
 
-from raftctl.client.etcd.protobuf import blobs, decode, number, text, texts
+from raftctl.client.etcd.protobuf import blobs, decode, encode, number, text, texts
 
 _ALARM: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 """Matches an alarm in a status. The member id is missing if etcd cannot tell which member the alarm is about."""
+_COMPARE_REVISION: Final = 2
+"""`Compare.CompareTarget.MOD`."""
+_DEACTIVATE: Final = 2
+"""`AlarmRequest.AlarmAction.DEACTIVATE`."""
 
 
 class Header(msgspec.Struct, frozen=True):
@@ -79,6 +83,22 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         return "learner" if self.is_learner else "follower"
 
 
+class Item(msgspec.Struct, frozen=True):
+    """A key with its value, and the revision of its last change."""
+
+    key: bytes
+    revision: int
+    value: bytes
+
+
+class Range(msgspec.Struct, frozen=True):
+    """The reply to a read. `count` is the number of all keys in the range, whatever the limit."""
+
+    items: list[Item]
+    has_more: bool
+    count: int
+
+
 def header_of(reply: bytes) -> Header:
     parts = blobs(decode(reply), 1)
     fields = decode(parts[-1]) if parts else {}
@@ -125,3 +145,75 @@ def hash_of(reply: bytes) -> str:
     fields = decode(reply)
     compacted = number(fields, 3)
     return f"{number(fields, 2):08x}-{0 if compacted >> 63 else compacted}"  # -1 means that there was no compaction
+
+
+def range_of(reply: bytes) -> Range:
+    fields = decode(reply)
+    items = [_item(data) for data in blobs(fields, 2)]
+    return Range(items=items, has_more=bool(number(fields, 3)), count=number(fields, 4))
+
+
+def _item(data: bytes) -> Item:
+    fields = decode(data)
+    return Item(key=b"".join(blobs(fields, 1)), revision=number(fields, 3), value=b"".join(blobs(fields, 5)))
+
+
+def raised_alarms_of(reply: bytes) -> list[tuple[int, int]]:
+    """Return the member id and the kind of each alarm."""
+    alarms = map(decode, blobs(decode(reply), 2))
+    return [(number(alarm, 1), number(alarm, 2)) for alarm in alarms]
+
+
+def has_succeeded(reply: bytes) -> bool:
+    """Return whether the condition of a transaction held."""
+    return bool(number(decode(reply), 2))
+
+
+# -- requests --------------------------------------------------------------------------------------
+
+
+def range_request(
+    key: bytes,
+    *,
+    end: bytes = b"",
+    limit: int = 0,
+    revision: int = 0,
+    serializable: bool = False,
+    keys_only: bool = False,
+    count_only: bool = False,
+) -> bytes:
+    """Return a read of one key, or of the keys from `key` up to `end`. A `serializable` read needs no quorum."""
+    return encode({1: key, 2: end, 3: limit, 4: revision, 7: serializable, 8: keys_only, 9: count_only})
+
+
+def put_request(key: bytes, value: bytes, *, if_revision: int | None) -> bytes:
+    put = encode({1: key, 2: value})
+    return _transaction(key, if_revision, operation=encode({2: put}))
+
+
+def delete_request(key: bytes, *, if_revision: int | None) -> bytes:
+    delete = encode({1: key})
+    return _transaction(key, if_revision, operation=encode({3: delete}))
+
+
+def _transaction(key: bytes, if_revision: int | None, operation: bytes) -> bytes:
+    """Return a transaction for a key with this revision. An absent key has the revision 0, and None is no condition."""
+    condition = b"" if if_revision is None else encode({2: _COMPARE_REVISION, 3: key, 6: if_revision})
+    return encode({1: condition, 2: operation})
+
+
+def compaction_request(revision: int, *, physical: bool) -> bytes:
+    """Return a compaction. The reply to a `physical` one comes when the old revisions are removed from the database."""
+    return encode({1: revision, 2: physical})
+
+
+def clear_alarm_request(member: int, kind: int) -> bytes:
+    return encode({1: _DEACTIVATE, 2: member, 3: kind})
+
+
+def member_list_request(*, linearizable: bool) -> bytes:
+    return encode({1: linearizable})
+
+
+def lease_request(*, ttl_s: int) -> bytes:
+    return encode({1: ttl_s})

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from raftctl.client.etcd.protobuf import blobs, decode, encode, number
+from raftctl.client.etcd.messages import range_of, range_request
 from raftctl.cluster.etcd_vitals import PrefixUsage
 
 _PREFIX: Final = re.compile(
@@ -55,22 +55,21 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     limit = _PAGE_KEYS_MIN
 
     def count(end: bytes) -> int:
-        return number(decode(ask(encode({1: first, 2: end, 7: 1, 9: 1}))), 4)
+        return range_of(ask(range_request(first, end=end, serializable=True, count_only=True))).count
 
     rest: list[PrefixUsage] = []
     while True:
-        page = ask(encode({1: first, 2: _EVERY_KEY, 3: limit, 7: 1}))
-        reply = decode(page)
+        reply = ask(range_request(first, end=_EVERY_KEY, limit=limit, serializable=True))
+        page = range_of(reply)
         prefix = b""
-        for item in map(decode, blobs(reply, 2)):
-            key = b"".join(blobs(item, 1))
-            prefix = _prefix_of(key)
-            first = key + b"\0"
+        for item in page.items:
+            prefix = _prefix_of(item.key)
+            first = item.key + b"\0"
             keys[prefix] += 1
-            sizes[prefix] += len(key) + sum(map(len, blobs(item, 5)))
-        if not number(reply, 3) or not prefix:
+            sizes[prefix] += len(item.key) + len(item.value)
+        if not page.has_more or not prefix:
             break
-        limit = max(_PAGE_KEYS_MIN, min(_PAGE_KEYS_MAX, 2 * limit, limit * _PAGE_BYTES // len(page)))
+        limit = max(_PAGE_KEYS_MIN, min(_PAGE_KEYS_MAX, 2 * limit, limit * _PAGE_BYTES // len(reply)))
         if time.monotonic() >= estimates_from + _ESTIMATING_S:
             rest = [PrefixUsage("", count(_EVERY_KEY), None, exact=False)]
             break
