@@ -33,6 +33,7 @@ def _narrow(monkeypatch):
         ("--engine etcd defr", ["defragment"]),
         ("ele", []),
         ("trigger ele", ["elect"]),
+        ("trigger pu", ["purge-log"]),
         ("snap", ["snapshot"]),
         ("drain 3 --", ["--undo"]),
         ("drain 3 --d", ["--dry-run"]),
