@@ -11,7 +11,7 @@ import msgspec
 
 from raft_engine.common.alarm_codes import STEP_ALARMS
 from raft_engine.common.run_record import CLOCK_SKEW_S, LOCK_KEY, TTL_S, RunSummary
-from raftctl.advice import Advice, Command
+from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Severity
 from raftctl.cluster import pods
 from raftctl.cluster.models import Alarm, NodeStatus
@@ -181,9 +181,10 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
     if left_s is not None and left_s > _LOCK_S_MAX:
         evidence = f"{line}; its lock was written with a wrong clock, and expires only in {human_seconds(left_s)}"
         command = command_of(run.command)
-        forced: Command | str = f"{command} --override no-lock"
         if isinstance(command, Command):
-            forced = command.with_options(override="no-lock")
+            forced: Hint = command.with_options(override="no-lock")
+        else:
+            forced = f"{command} --override no-lock"
         fix = Advice("wait for the run", "only if its process is gone", forced)
         return Diagnosis(Severity.WARN, evidence, fix, rule=_RULE)
     when = "when its lock expires" if left_s is None else f"within about {TTL_S / 60:g} minutes"
