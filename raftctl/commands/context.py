@@ -126,11 +126,11 @@ def add(
     current = add_context(name, entry, dry_run=flags.dry_run)
     if entry.user is not None and entry.password_file is None:
         _explain_password(session, name, settings)
-    taken = _lines_from_variables(settings, entry)
+    stored = _connection_lines(entry) if settings.engine is Engine.ETCD else []
     if flags.dry_run:
-        session.output.show("plan", {"add": name}, [f"would add the context {name}", *taken], names=[name])
+        session.output.show("plan", {"add": name}, [f"would add the context {name}", *stored], names=[name])
         return
-    view: list[str] = [f"added: {name}{' (current)' if current else ''}", *taken]
+    view: list[str] = [f"added: {name}{' (current)' if current else ''}", *stored]
     data = {"name": name, "current": current, "endpoints": list(entry.endpoints)}
     if from_kubeadm:
         try:
@@ -205,13 +205,18 @@ def _user_to_store(settings: Settings, written: str | None) -> str | None:
     return written.partition(":")[0]
 
 
-def _lines_from_variables(settings: Settings, entry: ContextEntry) -> list[Verbatim]:
-    """Return a line for each stored setting that was not typed."""
-    stored = {name: getattr(entry, name) for name in ("cacert", "cert", "key", "user", "password_file", "request_timeout")}
-    taken = {name: value for name, value in stored.items() if value and getattr(settings.flags, name) is None}
-    if not settings.flags.endpoint:
-        taken = {"endpoints": ", ".join(entry.endpoints), **taken}
-    return [Verbatim(printable(f"  {name.replace('_', '-')}: {value}")) for name, value in taken.items()]
+def _connection_lines(entry: ContextEntry) -> list[Verbatim]:
+    """Return a line for each stored setting of the connection. On etcd, they may come from options, variables or a manifest."""
+    stored = {
+        "endpoints": ", ".join(entry.endpoints),
+        "cacert": entry.cacert,
+        "cert": entry.cert,
+        "key": entry.key,
+        "user": entry.user,
+        "password-file": entry.password_file,
+        "request-timeout": entry.request_timeout,
+    }
+    return [Verbatim(printable(f"  {name}: {value}")) for name, value in stored.items() if value]
 
 
 def _explain_password(session: Session, name: str, settings: Settings) -> None:

@@ -230,6 +230,14 @@ def test_a_new_context_keeps_and_prints_no_password(raftctl, shell, more, option
     assert not any(secret in added.out + added.err + raftctl.config.read_text() for secret in ("plum", "fig\n"))
 
 
+@pytest.mark.parametrize("options", ["--user root", "--user root:plum", "--user root --dry-run"])
+def test_the_summary_of_a_new_context_has_typed_settings_too(raftctl, shell, options):
+    shell(CACERT="ca.crt")
+    added = raftctl(f"context add new --engine etcd -e {FIRST} --request-timeout 9s {options}")
+    settings = dict(line.strip().split(": ") for line in added.out.splitlines()[1:])
+    assert settings == {"endpoints": FIRST, "cacert": mock.ANY, "user": "root", "request-timeout": "9s"}
+
+
 @pytest.mark.parametrize("options", ["--engine etcd -e http://127.0.0.1:1", f"-e {FIRST}"])
 def test_a_new_context_keeps_no_variable_that_has_no_effect_on_it(raftctl, shell, options):
     shell(**LOGIN, CACERT="ca.crt")
