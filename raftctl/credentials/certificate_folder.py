@@ -172,7 +172,8 @@ class CertificateFolder:
     def domain(self) -> str:
         """The domain of the CA."""
         path = self.certificate(_AUTHORITY)
-        about = (read_certificates(self._content(path)) if path in (self._pending or ()) else certificates_in(path))[0]
+        certificates = read_certificates(self._content(path)) if self._is_pending(path) else certificates_in(path)
+        about = certificates[0]
         if not about.is_authority or len(about.hosts) != 1:
             hint = "issue the certificates with that program, or choose another --dir"
             raise CtlError("config", f"{path} is a CA that another program created", hint=hint)
@@ -185,8 +186,10 @@ class CertificateFolder:
         authority = self._authority()
         domain = self.domain
         paths = [(self.certificate(one.stem), self.key(one.stem)) for one in wanted]
-        taken = next((one for one, pair in zip(wanted, paths, strict=True) if any(map(Path.exists, pair))), wanted[0])
-        hint = self._instead_of(taken)
+        existing = (
+            one for one, (certificate, key) in zip(wanted, paths, strict=True) if certificate.exists() or key.exists()
+        )
+        hint = self._instead_of(next(existing, wanted[0]))
         if not renew:
             check_absent([path for pair in paths for path in pair], hint)
         files: list[NewFile] = []
@@ -242,7 +245,8 @@ class CertificateFolder:
         stem = f"node-{node_id}"
         if (place := self.machines.pop(stem, None)) is not None:
             own = [place / name for name in (f"{stem}.crt", f"{stem}.key", "ca.crt", TOKENS_FILE, SETTINGS_FILE)]
-            self._obsolete += [*own, place] if set(place.iterdir()) <= set(own) else []
+            if set(place.iterdir()) <= set(own):
+                self._obsolete += [*own, place]
         self._obsolete += [self.key(stem), self.certificate(stem)]
 
     @cached_property
@@ -316,11 +320,16 @@ class CertificateFolder:
         """
         present = self.certificate(wanted.stem)
         earlier = next(filter(has_id, certificates_in(present)[0].hosts), "") if present.exists() else ""
-        is_kept = earlier in {line.host for line in self.tokens()} if wanted.role else not self.is_revoked(wanted.stem)
-        name = earlier if is_kept and not wanted.has_new_id and owner_of(earlier) == own else with_new_id(own)
+        keeps_id = self._may_keep_id(wanted, earlier) and not wanted.has_new_id and owner_of(earlier) == own
+        name = earlier if keeps_id else with_new_id(own)
         if not is_domain(name):
             raise usage(f"the DNS name {own} is too long for a client certificate", "choose a shorter name")
         return name
+
+    def _may_keep_id(self, wanted: Wanted, earlier: str) -> bool:
+        if wanted.role:
+            return any(line.host == earlier for line in self.tokens())
+        return not self.is_revoked(wanted.stem)
 
     def _hint_of(self, error: UnusableError) -> Hint:
         if isinstance(error, EncryptedKeyError):
@@ -349,10 +358,10 @@ class CertificateFolder:
     def _authority(self) -> Pair:
         certificate = self.certificate(_AUTHORITY)
         key = self.key(_AUTHORITY)
-        if key not in (self._pending or ()) and not certificate.exists() and not key.exists():
-            hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
-            raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
-        if key not in (self._pending or ()) and not key.exists():
+        if not self._is_pending(key) and not key.exists():
+            if not certificate.exists():
+                hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
+                raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
             hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
             raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
         return Pair(self._content(certificate), self._content(key))
@@ -395,7 +404,8 @@ class CertificateFolder:
         kept = [text for text, client in lines if client not in drop and client not in revoke]
         if NEW_BELOW not in kept:
             kept.append(NEW_BELOW)
-        texts = [*kept, *(f"{REVOKED}{line if line.host else line.id}" for line in revoke), *map(str, add), ""]
+        revoked = [f"{REVOKED}{line if line.host else line.id}" for line in revoke]
+        texts = [*kept, *revoked, *map(str, add), ""]
         self.write([NewFile(self.tokens_file, "\n".join(texts).encode())], replaces=True)
 
     # -- writing -----------------------------------------------------------------------------------
@@ -426,7 +436,10 @@ class CertificateFolder:
     def _delete_obsolete(self) -> None:
         for path in self._obsolete:
             with suppress(OSError):  # a directory with anything else in it stays
-                path.rmdir() if path.is_dir() else path.unlink()
+                if path.is_dir():
+                    path.rmdir()
+                else:
+                    path.unlink()
 
     def write(self, files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "") -> None:
         """Write files, and their copies in the directories of machines."""
@@ -443,6 +456,10 @@ class CertificateFolder:
         places = [place for stem, place in self.machines.items() if name in {f"{stem}.crt", "ca.crt", TOKENS_FILE}]
         return [file._replace(path=place / name) for place in places]
 
+    def _is_pending(self, path: Path) -> bool:
+        """Return whether the running `together` block is going to write a file."""
+        return self._pending is not None and path in self._pending
+
     def _content(self, path: Path) -> bytes:
         pending = (self._pending or {}).get(path)
         return _read(path) if pending is None else pending.contents
@@ -451,11 +468,14 @@ class CertificateFolder:
 
     def node_ids(self) -> list[int]:
         """Return the nodes that have a certificate."""
-        return sorted(int(file.stem[5:]) for file in self.files() if re.fullmatch("node-[0-9]+", file.stem))
+        return sorted(
+            int(file.stem.removeprefix("node-")) for file in self.files() if re.fullmatch("node-[0-9]+", file.stem)
+        )
 
     def hosts_of(self, stem: str) -> list[str]:
         """Return the hosts in a node's certificate. The loopback names come last."""
-        return sorted(certificates_in(self.certificate(stem))[0].names[1:], key=_THIS_MACHINE.__contains__) or ["localhost"]
+        hosts = certificates_in(self.certificate(stem))[0].names[1:]  # the first name is that of the node
+        return sorted(hosts, key=lambda host: host in _THIS_MACHINE) or ["localhost"]
 
     def files(self) -> list[Path]:
         """Return the files with certificates, the CA first."""

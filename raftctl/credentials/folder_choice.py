@@ -43,16 +43,25 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
     is_named = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
     path = path_of(str(directory or FOLDER), "--dir", code="usage")
     if directory is None and own is not None and own.resolve() != path.resolve():
-        if is_named or (not path.exists() and (flags.confirm or not may_be_absent)):
-            if path.exists() and not (flags.context or flags.endpoint):
-                warn(f"this command uses {own} instead of ./{path}, because RAFTCTL_CONTEXT is set")
-            path = own
-        elif path.exists():
-            warn(f"this command uses ./{path}, but the current cluster has its certificates in {own}")
+        path = _choose_between(path, own, flags, may_be_absent=may_be_absent)
     folder = CertificateFolder(path, dry_run=flags.dry_run)
     if is_named and (folder.files() or folder.tokens_file.exists()):
         _check_belongs(folder, settings, is_typed=directory is not None)
     return folder
+
+
+def _choose_between(local: Path, own: Path, flags: Flags, *, may_be_absent: bool) -> Path:
+    """Return `./certs`, or the other directory that the context has. Warn if the user may expect the one that is not used."""
+    if flags.context or flags.endpoint:
+        return own
+    if variable("CONTEXT"):
+        if local.exists():
+            warn(f"this command uses {own} instead of ./{local}, because RAFTCTL_CONTEXT is set")
+        return own
+    if local.exists():
+        warn(f"this command uses ./{local}, but the current cluster has its certificates in {own}")
+        return local
+    return local if may_be_absent and not flags.confirm else own
 
 
 def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: bool) -> None:
@@ -62,7 +71,8 @@ def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: b
         return
     named = f"context {settings.context_name}" if settings.context_name else "these endpoints"
     hint = "pass that cluster's directory with --dir"
-    if why := "it has another CA" if belongs is False else _sign_of_other_cluster(folder, settings):
+    why = "it has another CA" if belongs is False else _sign_of_other_cluster(folder, settings)
+    if why:
         message = f"{folder.path} does not belong to the cluster of {named}: {why}"
         raise CtlError("other_cluster", message, unchanged=True, hint=hint)
     warn(f"this command uses {folder.path}, which is not known to belong to the cluster of {named}")
@@ -90,7 +100,8 @@ def cluster_of(folder: CertificateFolder, settings: Settings) -> str:
 
     The name that the nodes reported to the context is preferred, because a CA's domain may differ from it.
     """
-    return (_belongs(folder, settings) and reported_name(settings)) or _domain(folder)
+    reported = reported_name(settings) if _belongs(folder, settings) else ""
+    return reported or _domain(folder)
 
 
 def reported_name(settings: Settings) -> str:

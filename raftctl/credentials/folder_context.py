@@ -13,7 +13,7 @@ from raftctl.config.settings import Settings
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.folder_choice import has_authority_of
 from raftctl.credentials.machine_notes import changing_notes
-from raftctl.credentials.machines import context_of, machines_in_use, machines_of
+from raftctl.credentials.machines import can_be_services, context_of, machines_in_use, machines_of
 from raftctl.credentials.renewal import FOLDER, folder_of
 from raftctl.errors import CtlError
 
@@ -25,12 +25,11 @@ def derived_context(folder: CertificateFolder, settings: Settings) -> ContextEnt
         CtlError: `config` if there is no credential at all, as in a clone without the keys.
     """
     machines = machines_in_use(folder)
-    are_services = len({one.host for one in machines if not one.is_local}) == len(machines)
     return ContextEntry(
         endpoints=tuple(one.url for one in machines),
         cacert=str(folder.certificate("ca").absolute()),
         cert=None if settings.cert or settings.token else str(_admin_certificate(folder).absolute()),
-        driver="ssh" if are_services else None,
+        driver="ssh" if can_be_services(machines) else None,
     )
 
 
@@ -53,11 +52,9 @@ def folders_of(settings: Settings) -> list[CertificateFolder]:
     with suppress(CtlError, OSError):
         for path in (Path(FOLDER), folder_of(settings.cacert)):
             folder = CertificateFolder(path)
-            if (
-                folder.tokens_file.exists()
-                and has_authority_of(folder, settings)
-                and (folder.machines or context_of(folder))
-            ):
+            if not folder.tokens_file.exists() or not has_authority_of(folder, settings):
+                continue
+            if folder.machines or context_of(folder):
                 found.setdefault(path.resolve(), folder)
     return [*found.values()]
 

@@ -18,7 +18,9 @@ def ignore_secrets(folder: CertificateFolder, cluster: str) -> None:
     path = folder.path.parent / ".gitignore"
     with os_errors_as("config", f"{path} cannot be read"):
         present = read_bytes(path) if path.exists() else b""
-    heading, *patterns = (line.format(cluster=cluster, domain=cluster.lower()).encode() for line in (_HEADING, *_PATTERNS))
-    if heading not in present:
-        earlier = [present] if present else []
-        folder.write([NewFile(path, b"\n".join([*earlier, heading, *patterns, b""]), PUBLIC)], replaces=True)
+    heading = _HEADING.format(cluster=cluster).encode()
+    if heading in present:
+        return
+    patterns = [pattern.format(cluster=cluster, domain=cluster.lower()).encode() for pattern in _PATTERNS]
+    earlier = [present] if present else []
+    folder.write([NewFile(path, b"\n".join([*earlier, heading, *patterns, b""]), PUBLIC)], replaces=True)

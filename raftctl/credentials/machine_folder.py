@@ -77,12 +77,18 @@ def parse_machine(text: str) -> Machine:
     if found is not None:
         node_id, host, written, raft = found.groups()
         port = int(written or MANAGEMENT_PORT)
-        raft_port = int(raft or (port if port - _RAFT_BELOW >= _UNPRIVILEGED else MANAGEMENT_PORT) - _RAFT_BELOW)
-        if 0 < port < 65536 and 0 < raft_port < 65536 and int(node_id or 1):
+        raft_port = int(raft) if raft else _default_raft_port(port)
+        is_id_valid = node_id is None or int(node_id) > 0
+        if is_id_valid and 0 < port < 65536 and 0 < raft_port < 65536:
             return Machine(int(node_id or 0), machine_host(host, "HOST"), port, raft_port)
     ports = "for other ports: HOST:9102 or HOST:9102:7102"
     hint = Advice("write 10.0.0.1, n1.example.com or [fd00::1]", ports, "for another id: 7=HOST")
     raise usage(f"{text!r} does not name a machine", hint)
+
+
+def _default_raft_port(management_port: int) -> int:
+    port = management_port - _RAFT_BELOW
+    return port if port >= _UNPRIVILEGED else MANAGEMENT_PORT - _RAFT_BELOW
 
 
 def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> str:

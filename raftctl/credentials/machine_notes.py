@@ -59,11 +59,12 @@ class MachineNotes:
         self.decommissioned -= {*members}
 
     def lines(self) -> list[str]:
-        return [
-            *(f"# removed: node {node}{f' at {url}' if url else ''}" for node, url in sorted(self.removed.items())),
-            *(f"# decommissioned: node {node}" for node in sorted(self.decommissioned)),
-            *(f"# timer: {one.name} on node {one.node} with token {one.token_id}" for one in sorted(self.timers)),
-        ]
+        lines = []
+        for node, url in sorted(self.removed.items()):
+            lines.append(f"# removed: node {node} at {url}" if url else f"# removed: node {node}")
+        lines += [f"# decommissioned: node {node}" for node in sorted(self.decommissioned)]
+        lines += [f"# timer: {one.name} on node {one.node} with token {one.token_id}" for one in sorted(self.timers)]
+        return lines
 
 
 def parse_notes(text: str) -> MachineNotes:

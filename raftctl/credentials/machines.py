@@ -28,9 +28,13 @@ def context_names(folder: CertificateFolder) -> list[str]:
 def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
     """Return the context that `cluster new` or `cluster apply` made for this copy of a directory."""
     with suppress(CtlError):
-        names, authority = context_names(folder), folder.certificate("ca").resolve()
+        names = context_names(folder)
+        authority = folder.certificate("ca").resolve()
         for name, entry in read_config().contexts.items():
-            if name.lower() in names and path_of(entry.cacert or "", "cacert", config_path().parent).resolve() == authority:
+            if name.lower() not in names:
+                continue
+            trusted = path_of(entry.cacert or "", "cacert", config_path().parent)
+            if trusted.resolve() == authority:
                 return name, entry
     return None
 
@@ -42,12 +46,15 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
     and the port from the context, and the raft port is 0.
     """
     found = {one.node_id: one for place in folder.machines.values() if (one := machine_in(place)) is not None}
-    places = [place for place in _endpoints(folder) if place not in {one.place for one in found.values()}]
+    taken = {one.place for one in found.values()}
+    free = [place for place in _endpoints(folder) if place not in taken]
+    # The latest node takes the latest endpoint of its host.
     for node_id in sorted(set(folder.node_ids()) - found.keys(), reverse=True):
         hosts = folder.hosts_of(f"node-{node_id}")
-        host, port = next((place for place in reversed(places) if place[0] in hosts), (hosts[0], MANAGEMENT_PORT))
-        places = [place for place in places if place != (host, port)]
-        found[node_id] = Machine(node_id, f"[{host}]" if ":" in host else host, port, 0)
+        fitting = [place for place in free if place[0] in hosts]
+        host, port = fitting[-1] if fitting else (hosts[0], MANAGEMENT_PORT)
+        free = [place for place in free if place != (host, port)]
+        found[node_id] = Machine(node_id, f"[{host}]" if ":" in host else host, port, raft_port=0)
     return dict(sorted(found.items()))
 
 
@@ -55,7 +62,14 @@ def machines_in_use(folder: CertificateFolder) -> list[Machine]:
     """Return the machines, except those of former members, as far as that is known without asking a node."""
     machines = machines_of(folder).values()
     former = notes_of(folder).former | _dropped_by_context(folder, machines)
-    return sorted({one.place: one for one in machines if one.node_id not in former}.values())
+    latest_by_place = {one.place: one for one in machines if one.node_id not in former}
+    return sorted(latest_by_place.values())
+
+
+def can_be_services(machines: Collection[Machine]) -> bool:
+    """Return whether `cluster apply` can install the nodes: each has a host of its own, which is not this machine."""
+    remote_hosts = {one.host for one in machines if not one.is_local}
+    return len(remote_hosts) == len(machines)
 
 
 def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]) -> set[int]:
@@ -76,5 +90,9 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
 
 
 def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:
+    """Return the host and port of each endpoint of the directory's context."""
     context = context_of(folder)
-    return [place for url in (context[1].endpoints if context else ()) if (place := host_and_port(url))]
+    if context is None:
+        return []
+    _name, entry = context
+    return [place for place in map(host_and_port, entry.endpoints) if place is not None]

@@ -41,16 +41,35 @@ def numbered(
     unused = {node_id: one for node_id, one in present.items() if node_id not in members}
     named = {one.node_id for one in typed} - {0}
     ids_at = {one.place: node_id for node_id, one in unused.items() if node_id not in named}
-    kept = {ids_at[one.place] for one in typed if not one.node_id and one.place in ids_at}
-    repeats_list = bool(kept) and (len(typed) >= len(unused) or 2 * len(kept) > len(unused))
-    is_whole_list = repeats_list or (not members and 1 < len(typed) == len(unused))
-    spare = sorted(unused.keys() - kept) if is_whole_list and not named else []
+    spare = [] if named else _spare_ids(typed, unused, is_formed=bool(members))
     last = max([0, *present, *members, *named])
     machines = []
     for one in typed:
-        node_id = one.node_id or ids_at.get(one.place) or (spare.pop(0) if spare else (last := last + 1))
+        node_id = one.node_id or ids_at.get(one.place)
+        if not node_id and spare:
+            node_id = spare.pop(0)
+        elif not node_id:
+            last += 1
+            node_id = last
         machines.append(one._replace(node_id=node_id))
+    return machines, _dropped(unused, machines, spare)
+
+
+def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_formed: bool) -> list[int]:
+    """Return the ids of the earlier machines that hosts without ids replace. There are none if the hosts are further machines."""
+    ids_at = {one.place: node_id for node_id, one in unused.items()}
+    kept = {ids_at[one.place] for one in typed if one.place in ids_at}
+    repeats_most = 2 * len(kept) > len(unused)
+    repeats_some_in_full_list = bool(kept) and len(typed) >= len(unused)
+    is_as_long_as_before = not is_formed and 1 < len(typed) == len(unused)
+    if repeats_most or repeats_some_in_full_list or is_as_long_as_before:
+        return sorted(unused.keys() - kept)
+    return []
+
+
+def _dropped(unused: Mapping[int, Machine], machines: Sequence[Machine], spare: Collection[int]) -> list[Machine]:
+    """Return the earlier machines whose spare id no host has taken, or whose address another node has taken."""
     ids = {one.node_id for one in machines}
     addresses = {address for one in machines for address in (one.management, one.raft)}
     left = [one for node_id, one in unused.items() if node_id not in ids]
-    return machines, [one for one in left if one.node_id in spare or {one.management, one.raft} & addresses]
+    return [one for one in left if one.node_id in spare or one.management in addresses or one.raft in addresses]

@@ -28,8 +28,14 @@ def folder_beside(authority: Path | None) -> Path | None:
 
     The CA's key may be kept elsewhere, so a tokens file is enough if no node's settings are next to it.
     """
-    found = {name for name in ("ca.key", "tokens", "node.toml") if authority and os.path.lexists(authority.parent / name)}
-    return authority.parent if authority and ("ca.key" in found or found == {"tokens"}) else None
+    if authority is None:
+        return None
+    folder = authority.parent
+    if os.path.lexists(folder / "ca.key"):
+        return folder
+    if os.path.lexists(folder / "tokens") and not os.path.lexists(folder / "node.toml"):
+        return folder
+    return None
 
 
 def folder_of(authority: Path | None) -> Path:

@@ -69,7 +69,9 @@ def write(
     if not replaces:
         check_absent([file.path for file in files], hint)
     targets = [file._replace(path=_behind_link(file.path)) for file in files]
-    files = list({(os.path.realpath(file.path.parent), file.path.name): file for file in targets}.values())
+    # Two paths may lead to one file. The last contents count.
+    by_real_path = {(os.path.realpath(file.path.parent), file.path.name): file for file in targets}
+    files = list(by_real_path.values())
     try:
         if dry_run:
             for file in files:
