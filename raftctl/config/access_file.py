@@ -60,6 +60,8 @@ def read_access(path: Path) -> AccessFile:
         access = msgspec.convert(document, AccessFile)
     except msgspec.ValidationError as error:
         raise CtlError("config", f"{path}: {error}", hint=hint) from error
-    if not access.endpoints or bool(access.cert) != bool(access.key) or not (access.cert or access.token):
+    has_half_of_pair = bool(access.cert) != bool(access.key)
+    has_credential = access.cert or access.token
+    if not access.endpoints or has_half_of_pair or not has_credential:
         raise CtlError("config", f"{path} is incomplete: it needs endpoints, and a token or a cert and a key", hint=hint)
     return access

@@ -122,12 +122,12 @@ def remove_context(name: str, *, dry_run: bool = False) -> None:
         rest = {other: entry for other, entry in config.contexts.items() if other != name}
         document = tomlkit.parse(text)
         contexts: Any = document["contexts"]
-        _header, end = _last_comments(tomlkit.dumps(document), name)
+        next_header, comments = _last_comments(tomlkit.dumps(document), name)
         del contexts[name]
         if not rest:
             del document["contexts"]
         _set_current(document, current)
-        _replace(path, _put_back(tomlkit.dumps(document), _header, end), ConfigFile(current, rest), dry_run=dry_run)
+        _replace(path, _put_back(tomlkit.dumps(document), next_header, comments), ConfigFile(current, rest), dry_run=dry_run)
 
 
 def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:

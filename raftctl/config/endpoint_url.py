@@ -38,7 +38,9 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
     if not whole.isascii():
         whole = _as_sent(whole)
     place = host_and_port(whole)
-    if re.fullmatch(r"https?://[^/?#\s@]+(/[^?#\s]*)?", whole) is None or place is None or place[0].isdecimal():
+    has_form = re.fullmatch(r"https?://[^/?#\s@]+(/[^?#\s]*)?", whole) is not None
+    has_host = place is not None and not place[0].isdecimal()
+    if not has_form or not has_host:
         hint = "write http://HOST:PORT, and add the path if the service serves the API under one"
         if text.isdecimal():
             hint = f"a port needs its host: http://127.0.0.1:{text}"
@@ -51,7 +53,10 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
 
 def is_bare_host(text: str) -> bool:
     """Return whether a text has neither a scheme, nor a port, nor a path."""
-    return not {*"/@?#"} & {*text} and text.count(":") != 1 and "]:" not in text and not text.isdecimal()
+    if any(mark in text for mark in "/@?#"):
+        return False
+    has_port = text.count(":") == 1 or "]:" in text or text.isdecimal()
+    return not has_port
 
 
 def with_port(text: str) -> str:
@@ -74,7 +79,8 @@ def machine_host(text: str, where: str) -> str:
     """
     hint = "write a name or an address, as in 10.0.0.1"
     try:
-        host = host_named(f"[{text}]" if text.count(":") > 1 and not {*"[/"} & {*text} else text)
+        lacks_brackets = text.count(":") > 1 and "[" not in text and "/" not in text
+        host = host_named(f"[{text}]" if lacks_brackets else text)
         if re.fullmatch(r"\[.*|[0-9.]+", host):
             address = ipaddress.ip_address(host.strip("[]"))
             if address.is_unspecified or "%" in host:
@@ -107,5 +113,7 @@ def host_and_port(url: str) -> tuple[str, int] | None:
     found = _URL.fullmatch(url)
     if found is None:
         return None
-    port = int(found[3]) if found[3] else 443 if found[1].lower() == "https" else 80
-    return (found[2].strip("[]").lower(), port) if 0 < port < 65536 else None
+    scheme, host, written_port = found.groups()
+    default_port = 443 if scheme.lower() == "https" else 80
+    port = int(written_port) if written_port else default_port
+    return (host.strip("[]").lower(), port) if 0 < port < 65536 else None

@@ -124,7 +124,10 @@ def _has_endpoint_in(context: str, cluster: KnownCluster) -> bool:
     context's name alone.
     """
     entry = read_config().contexts.get(context)
-    written = re.findall(r"(?:\w+://)?([^/\s,;]+)[^\s,;]*", " ".join(entry.endpoints).lower()) if entry else []
+    if entry is None:
+        return False
+    # Both lists have HOST or HOST:PORT, without a scheme and a path.
+    written = re.findall(r"(?:\w+://)?([^/\s,;]+)[^\s,;]*", " ".join(entry.endpoints).lower())
     places = [url.lower().partition("://")[2].partition("/")[0] for url in cluster.nodes]
     return any(place == one or place.startswith(f"{one}:") for place in places for one in written)
 

@@ -50,6 +50,14 @@ class _Setting(NamedTuple):
     node: Any
 
 
+class _Edit(NamedTuple):
+    """The text that replaces the characters from `start` to just before `end`."""
+
+    start: int
+    end: int
+    text: str
+
+
 class Manifest:
     """The container of etcd in a static pod.
 
@@ -75,7 +83,8 @@ class Manifest:
             place = f" at line {mark.line + 1}" if mark is not None else ""
             raise usage(f"{where} is not valid YAML{place}", "name the static pod of etcd, or correct it") from error
         containers = _items(self._spec, "containers")
-        self._container = next((one for one in containers if _text(one, "name") == "etcd"), next(iter(containers), None))
+        named_etcd = [one for one in containers if _text(one, "name") == "etcd"]
+        self._container = next(iter(named_etcd or containers), None)
         self._words = [node for key in ("command", "args") for node in _items(self._container, key) if _is(node, "scalar")]
         flags = options_of([node.value for node in self._words])
         self._settings = [*self._variables(), *(_Setting(name, value, self._words[at]) for name, value, at in flags)]
@@ -83,16 +92,21 @@ class Manifest:
 
     def _variables(self) -> Iterator[_Setting]:
         for variable in _items(self._container, "env"):
-            if (name := _text(variable, "name")).startswith("ETCD_") and (value := _text(variable, "value")):
+            name = _text(variable, "name")
+            value = _text(variable, "value")
+            if name.startswith("ETCD_") and value:
                 yield _Setting(name.removeprefix("ETCD_").lower().replace("_", "-"), value, _field(variable, "value"))
 
     def on_host(self, option: str) -> str | None:
         """Return the host's path of the directory that an option names, or None if no hostPath contains the directory."""
         path = PurePosixPath(self.options.get(option, ""))
+        if not path.is_absolute() or "$(" in str(path):
+            return None
         mounts = [one for one in _items(self._container, "volumeMounts") if path.is_relative_to(_text(one, "mountPath"))]
         mount = max(mounts, key=lambda one: len(_text(one, "mountPath")), default=None)
-        for volume in _items(self._spec, "volumes") if path.is_absolute() and "$(" not in str(path) else ():
-            if _text(volume, "name") == _text(mount, "name") and (host := _text(_field(volume, "hostPath"), "path")):
+        for volume in _items(self._spec, "volumes"):
+            host = _text(_field(volume, "hostPath"), "path")
+            if host and _text(volume, "name") == _text(mount, "name"):
                 return str(PurePosixPath(host, _text(mount, "subPath"), path.relative_to(_text(mount, "mountPath"))))
         return None
 
@@ -116,21 +130,27 @@ class Manifest:
         """Return the text with these options. An existing option is replaced, and a new option is added
         before another option.
         """
+        edits = [self._replacement(one, wanted[one.name]) for one in self._settings if one.name in wanted]
+        new_options = [f"--{name}={value}" for name, value in wanted.items() if name not in self.options]
+        first_of_etcd = next((node for node in self._words if _OF_ETCD.match(node.value)), None)
+        if first_of_etcd is not None:
+            edits.append(self._insertion(new_options, first_of_etcd.start_mark.index))
         text = self._text
-        edits = [
-            (one.node.start_mark.index, one.node.end_mark.index, one.node.value.removesuffix(one.value) + wanted[one.name])
-            for one in self._settings
-            if one.name in wanted
-        ]
-        edits = [(start, end, _scalar(word, plain=self._item_prefix(start) is not None)) for start, end, word in edits]
-        for first in [node.start_mark.index for node in self._words if _OF_ETCD.match(node.value)][:1]:
-            prefix = self._item_prefix(first)
-            gap = ", " if prefix is None else ("\r\n" if "\r\n" in text else "\n") + prefix
-            words = [f"--{name}={value}" for name, value in wanted.items() if name not in self.options]
-            edits.append((first, first, "".join(_scalar(word, plain=prefix is not None) + gap for word in words)))
-        for start, end, new in sorted(edits, reverse=True):
-            text = text[:start] + new + text[end:]
+        for edit in sorted(edits, reverse=True):  # from the end, so that the other positions stay valid
+            text = text[: edit.start] + edit.text + text[edit.end :]
         return text
+
+    def _replacement(self, setting: _Setting, value: str) -> _Edit:
+        start = setting.node.start_mark.index
+        word = setting.node.value.removesuffix(setting.value) + value
+        return _Edit(start, setting.node.end_mark.index, _scalar(word, plain=self._item_prefix(start) is not None))
+
+    def _insertion(self, words: Sequence[str], index: int) -> _Edit:
+        """Return the edit that adds items to a sequence, before the item at `index` and in the same style."""
+        prefix = self._item_prefix(index)
+        newline = "\r\n" if "\r\n" in self._text else "\n"
+        separator = ", " if prefix is None else newline + prefix
+        return _Edit(index, index, "".join(_scalar(word, plain=prefix is not None) + separator for word in words))
 
     def _item_prefix(self, index: int) -> str | None:
         """Return the indentation and the dash before an item of a block sequence; None for any other scalar."""
@@ -167,8 +187,10 @@ def _field(node: Any, key: str) -> Any:
 
 
 def _items(node: Any, key: str) -> list[Any]:
-    return found.value if _is(found := _field(node, key), "sequence") else []
+    found = _field(node, key)
+    return found.value if _is(found, "sequence") else []
 
 
 def _text(node: Any, key: str) -> str:
-    return found.value if _is(found := _field(node, key), "scalar") else ""
+    found = _field(node, key)
+    return found.value if _is(found, "scalar") else ""

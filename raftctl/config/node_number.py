@@ -37,7 +37,13 @@ def node_number(typed: str) -> int:
 def parse_number(text: str | int, *, least: float | None, most: float | None) -> int:
     """Return a typed whole number. Raise `ValueError` if the text is no number, or is out of range."""
     number = whole_number(str(text))
-    if (least is not None and number < least) or (most is not None and number > most):
-        bounds = [f"at least {least}"] * (least is not None) + [f"at most {most}"] * (most is not None)
-        raise ValueError(f"{text} is out of range: {' and '.join(bounds)}")
-    return number
+    is_too_small = least is not None and number < least
+    is_too_large = most is not None and number > most
+    if not is_too_small and not is_too_large:
+        return number
+    bounds = []
+    if least is not None:
+        bounds.append(f"at least {least}")
+    if most is not None:
+        bounds.append(f"at most {most}")
+    raise ValueError(f"{text} is out of range: {' and '.join(bounds)}")

@@ -113,6 +113,13 @@ class Written(NamedTuple):
         return "usage" if self.where.startswith("--") else "config"
 
 
+class _WrittenEndpoints(NamedTuple):
+    """The endpoints as they were written, and the option, variable or key that holds them."""
+
+    texts: Sequence[str] = ()
+    where: str = ""
+
+
 class Settings:
     """All settings, each resolved on first use.
 
@@ -222,7 +229,7 @@ class Settings:
     @property
     def has_default_endpoint(self) -> bool:
         """Whether nothing names an endpoint, so that etcdctl's default is used."""
-        return self._chosen_endpoints()[1] == _DEFAULT_OF_ETCDCTL
+        return self._chosen_endpoints().where == _DEFAULT_OF_ETCDCTL
 
     def _with_port(self, text: str) -> str:
         with contextlib.suppress(CtlError):  # `endpoint_url` says what is wrong
@@ -234,13 +241,15 @@ class Settings:
         """The endpoints that were written without a scheme and a port. The key is each endpoint's URL with
         the default port.
         """
-        chosen = () if self.engine is Engine.ETCD else self._chosen_endpoints()[0]
-        return {url: text for text, url in zip(chosen, self.endpoints, strict=False) if is_bare_host(text)} if chosen else {}
+        if self.engine is Engine.ETCD:
+            return {}
+        written = self._chosen_endpoints().texts
+        return {url: text for text, url in zip(written, self.endpoints_or_none, strict=False) if is_bare_host(text)}
 
     @property
     def endpoints_or_none(self) -> tuple[str, ...]:
         """The endpoints, for a command that also works without endpoints."""
-        return self.endpoints if self._chosen_endpoints()[0] else ()
+        return self.endpoints if self._chosen_endpoints().texts else ()
 
     @functools.cached_property
     def always_tls(self) -> bool:
@@ -250,7 +259,7 @@ class Settings:
         An environment variable may be intended for other clusters, so a variable affects only endpoints
         without a scheme.
         """
-        if any(url.lower().startswith("https:") for url in self._chosen_endpoints()[0]):
+        if any(url.lower().startswith("https:") for url in self._chosen_endpoints().texts):
             return True
         places = [place for place in (self.flags, self.context) if place is not None]
         return any(getattr(place, name) is not None for place in places for name in _TLS_FILES)
@@ -263,7 +272,7 @@ class Settings:
         for TLS.
         """
         adds_certificates = self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES)
-        is_plain = all(url.lower().startswith("http://") for url in self._chosen_endpoints()[0])
+        is_plain = all(url.lower().startswith("http://") for url in self._chosen_endpoints().texts)
         return self.always_tls and is_plain and not adds_certificates and bool(self.endpoints_or_none)
 
     def use_plaintext(self) -> None:
@@ -278,24 +287,25 @@ class Settings:
     @property
     def endpoints_are_of_context(self) -> bool:
         """Whether the endpoints come from the context, and not from an option or a variable."""
-        return self.context is not None and self._chosen_endpoints()[0] == _parts(" ".join(self.context.endpoints))
+        return self.context is not None and self._chosen_endpoints().texts == _parts(" ".join(self.context.endpoints))
 
-    def _chosen_endpoints(self) -> tuple[Sequence[str], str]:
-        """Return the endpoints as they were written, and the option, variable or key that holds them."""
+    def _chosen_endpoints(self) -> _WrittenEndpoints:
         if self.flags.endpoint:
-            return [url for given in self.flags.endpoint for url in _parts(given) or [given]], "--endpoint"
+            return _WrittenEndpoints(
+                [url for given in self.flags.endpoint for url in _parts(given) or [given]], "--endpoint"
+            )
         from_env = None if self.flags.context else variable("ENDPOINT")
         if from_env and (named := _parts(from_env)):
-            return named, "RAFTCTL_ENDPOINT"
+            return _WrittenEndpoints(named, "RAFTCTL_ENDPOINT")
         if self.context is not None:
-            return _parts(" ".join(self.context.endpoints)), self._key("endpoints")
+            return _WrittenEndpoints(_parts(" ".join(self.context.endpoints)), self._key("endpoints"))
         if not self.follows_etcdctl:
-            return (), ""
+            return _WrittenEndpoints()
         if of_etcdctl := etcdctl.endpoints():
-            return of_etcdctl, "ETCDCTL_ENDPOINTS"
+            return _WrittenEndpoints(of_etcdctl, "ETCDCTL_ENDPOINTS")
         if etcdctl.uses_discovery():
-            return (), ""
-        return [etcdctl.DEFAULT_ENDPOINT], _DEFAULT_OF_ETCDCTL
+            return _WrittenEndpoints()
+        return _WrittenEndpoints([etcdctl.DEFAULT_ENDPOINT], _DEFAULT_OF_ETCDCTL)
 
     def where(self, name: str) -> str | None:
         """Return the option, variable or key that holds a setting, or None if the setting is not set."""
@@ -432,7 +442,7 @@ class Settings:
             return any(map(etcdctl.connects_to, self.endpoints))
         if self.follows_etcdctl and not etcdctl.endpoints() and not etcdctl.uses_discovery():
             return True
-        if self._chosen_endpoints()[1] == "ETCDCTL_ENDPOINTS":
+        if self._chosen_endpoints().where == "ETCDCTL_ENDPOINTS":
             return not etcdctl.uses_discovery()
         return all(map(etcdctl.connects_to, self.endpoints))
 
@@ -562,10 +572,10 @@ def _no_cluster(engine: Engine) -> CtlError:
         hint = "unset it, and put a client URL from `etcdctl member list` into ETCDCTL_ENDPOINTS"
         return CtlError("config", message, hint=hint)
     steps = Advice(
-        *("to add your cluster", Command("context add", NAME, endpoint=URL)),
-        *("if you have an access file from its admin", Command("context import", FILE)),
-        *("to set up a new cluster", Command("cluster new", NAME, HOST)),
-        *("to start a local cluster", Command("dev up")),
+        Advice("to add your cluster", Command("context add", NAME, endpoint=URL)),
+        Advice("if you have an access file from its admin", Command("context import", FILE)),
+        Advice("to set up a new cluster", Command("cluster new", NAME, HOST)),
+        Advice("to start a local cluster", Command("dev up")),
     )
     if names := etcdctl.names_set():
         to_use = Advice(f"to use {', '.join(names)}, add --engine etcd")
@@ -613,8 +623,13 @@ def _one_token(text: str, where: str) -> str:
         CtlError: `config` if the text is not a valid token. The message never quotes the text.
     """
     token = unquoted(text).removeprefix("Bearer ").strip()
-    if not token or not token.isascii() or not token.isprintable() or " " in token:
-        words = len(token.split())
-        what = "is empty" if not words else f"holds {words} words" if words > 1 else "contains invalid characters"
-        raise CtlError("config", f"{where} {what}; it must hold one token", hint="write the token alone, on one line")
-    return token
+    words = len(token.split())
+    if words == 0:
+        problem = "is empty"
+    elif words > 1:
+        problem = f"holds {words} words"
+    elif not token.isascii() or not token.isprintable():
+        problem = "contains invalid characters"
+    else:
+        return token
+    raise CtlError("config", f"{where} {problem}; it must hold one token", hint="write the token alone, on one line")
