@@ -58,16 +58,19 @@ class LazyGroup(Group):
         The group cannot declare the node as an argument, because that argument would hide the group's
         subcommands.
         """
-        is_left_out = (
-            our_spelling(args[0]) not in {*self.commands, *ctx.help_option_names} if args else len(self.commands) == 1
-        )
-        if self._default and is_left_out and not ctx.resilient_parsing:
+        if self._default and self._lacks_subcommand(ctx, args) and not ctx.resilient_parsing:
             args = [self._default, *args]
         if any(NODE_OPTION in one.opts for one in self.params):
             _options, rest, _order = self.make_parser(ctx).parse_args(list(args))
             if rest and not self._means_command(our_spelling(rest[0])):
                 args = [*args[: -len(rest)], NODE_OPTION, *rest]
         return super().parse_args(ctx, args)
+
+    def _lacks_subcommand(self, ctx: Any, args: list[str]) -> bool:
+        """Return whether the default subcommand was left out. Without any word, only a single subcommand is implied."""
+        if not args:
+            return len(self.commands) == 1
+        return our_spelling(args[0]) not in {*self.commands, *ctx.help_option_names}
 
     def _means_command(self, word: str) -> bool:
         """Return whether a word is a subcommand, perhaps misspelled or of another tool, and so is not a node."""
@@ -140,7 +143,9 @@ def _complete_help(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the topics of `raftctl help`, or the commands of the group that was typed."""
     path = " ".join(ctx.params.get("command") or ())
     names = [one.rpartition(" ")[2] for one in subcommands(path)]
-    return [name for name in (*(() if path else TOPICS), *names) if name.startswith(incomplete)]
+    if not path:
+        names = [*TOPICS, *names]
+    return [name for name in names if name.startswith(incomplete)]
 
 
 def _help(

@@ -29,7 +29,8 @@ def complete(instruction: str) -> int:
 def _rejoin_bash_words() -> None:
     """Undo bash's splitting at `:` and `=`, which turns a URL into five words."""
     try:
-        words, at = shlex.split(os.environ["COMP_WORDS"]), int(os.environ["COMP_CWORD"])
+        words = shlex.split(os.environ["COMP_WORDS"])
+        at = int(os.environ["COMP_CWORD"])
     except ValueError:  # a quote is open
         return
     joined = _joined([*words, ""][: at + 1])
@@ -41,14 +42,14 @@ def _joined(words: Sequence[str]) -> list[str]:
     bash replaces only the value.
     """
     whole = [words[0]]
-    is_open = False
+    follows_mark = False
     for word in words[1:]:
         is_mark = bool(word) and not word.strip(":=")
         if word == "=" and whole[-1].startswith("--"):
             whole.append("")
-        elif is_open or is_mark:
+        elif follows_mark or is_mark:
             whole[-1] += word
         else:
             whole.append(word)
-        is_open = is_mark
+        follows_mark = is_mark
     return whole

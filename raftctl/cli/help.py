@@ -6,7 +6,7 @@ are on a page of their own (`raftctl help options`).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
@@ -147,7 +147,7 @@ def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None
     Commands that are listed in one of `ways` get a summary. The other commands are written by name only.
     """
     is_etcd = is_for_etcd(ctx)
-    paths = _listed(ctx, *ways, *[Listed.ON_ETCD] * is_etcd)
+    paths = _listed(ctx, *ways, Listed.ON_ETCD) if is_etcd else _listed(ctx, *ways)
     width = max(map(len, paths), default=0)
     formatter.write_paragraph()
     for panel in (*PANELS, None):
@@ -160,7 +160,8 @@ def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None
             formatter.write_heading(panel or "Commands")
             with formatter.indentation():
                 formatter.write_dl(rows)
-        if more := [one for one in _listed(ctx, Listed.BY_NAME) if panel_of(one) == panel and one not in paths]:
+        more = [one for one in _listed(ctx, Listed.BY_NAME) if panel_of(one) == panel and one not in paths]
+        if more:
             formatter.write(folded(f"  also: {', '.join(more)}", formatter.width, " " * len("  also: ")) + "\n")
 
 
@@ -170,20 +171,34 @@ def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[
     An unlisted group, such as `snapshot`, has commands of its own, and is offered if nothing else fits.
     The common options would bury a command's own options, so they are offered once a letter is typed.
     """
-    is_etcd = _names_etcd(ctx)
-    rows = {one.rpartition(" ")[2]: one for one in subcommands(_path(ctx))}
-    unlisted = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.NEVER}
-    if is_etcd:
-        foreign = {name for name, path in rows.items() if not works_on_etcd(path)}
-    else:
-        foreign = {name for name, path in rows.items() if COMMANDS[path].listed is Listed.ON_ETCD} | _ETCD_OPTIONS
-    unsupported = unsupported_options(_path(ctx), on_etcd=is_etcd)
-    foreign |= {name for one in command.params if one.name in unsupported for name in (*one.opts, *one.secondary_opts)}
+    path = _path(ctx)
+    foreign = _of_other_engine(command, path, is_etcd=_names_etcd(ctx))
     fitting = [item for item in items if item.value not in foreign]
-    if incomplete in {"-", "--"} and _path(ctx):
-        own = {name for one in command.params if not _is_common(one) for name in (*one.opts, *one.secondary_opts)}
+    if incomplete in {"-", "--"} and path:
+        own = _spellings(one for one in command.params if not _is_common(one))
         return [item for item in fitting if item.value in own] or fitting
-    return [item for item in fitting if item.value not in unlisted] or [item for item in fitting if subcommands(item.value)]
+    unlisted = {_name(one) for one in subcommands(path) if COMMANDS[one].listed is Listed.NEVER}
+    if listed := [item for item in fitting if item.value not in unlisted]:
+        return listed
+    return [item for item in fitting if subcommands(item.value)]
+
+
+def _of_other_engine(command: Any, path: str, *, is_etcd: bool) -> set[str]:
+    """Return the subcommands and the options of a command that the cluster's engine does not have."""
+    unsupported = unsupported_options(path, on_etcd=is_etcd)
+    options = _spellings(one for one in command.params if one.name in unsupported)
+    if is_etcd:
+        return options | {_name(one) for one in subcommands(path) if not works_on_etcd(one)}
+    return options | _ETCD_OPTIONS | {_name(one) for one in subcommands(path) if COMMANDS[one].listed is Listed.ON_ETCD}
+
+
+def _spellings(options: Iterable[Any]) -> set[str]:
+    return {name for one in options for name in (*one.opts, *one.secondary_opts)}
+
+
+def _name(path: str) -> str:
+    """Return the last word of a command."""
+    return path.rpartition(" ")[2]
 
 
 def _path(ctx: Any) -> str:
@@ -193,9 +208,10 @@ def _path(ctx: Any) -> str:
 
 def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
     """Return the path of each command of a group that is listed in one of `ways`, by the command's name."""
-    is_etcd = is_for_etcd(ctx)
-    paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways and (not is_etcd or works_on_etcd(one))]
-    return {one.rpartition(" ")[2]: one for one in paths}
+    paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways]
+    if is_for_etcd(ctx):
+        paths = [one for one in paths if works_on_etcd(one)]
+    return {_name(one): one for one in paths}
 
 
 def is_for_etcd(ctx: Any) -> bool:
@@ -226,7 +242,10 @@ def _names_etcd(ctx: Any) -> bool:
 
 def _page(ctx: Any) -> Works:
     """Return the parts of a command's help that differ on etcd. For raft_engine the result is empty."""
-    return (COMMANDS[_path(ctx)].etcd if _path(ctx) and is_for_etcd(ctx) else None) or Works()
+    path = _path(ctx)
+    if not path or not is_for_etcd(ctx):
+        return Works()
+    return COMMANDS[path].etcd or Works()
 
 
 def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
@@ -261,11 +280,12 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
     unsupported = unsupported_options(_path(ctx), on_etcd=is_for_etcd(ctx))
     for parameter in command.get_params(ctx):
         record = parameter.get_help_record(ctx)
-        if record is None or (_is_common(parameter) and not (parameter.name == TIMEOUT_NAME and own_timeout(command))):
+        if record is None or parameter.name in unsupported:
+            continue
+        is_own_timeout = parameter.name == TIMEOUT_NAME and own_timeout(command)
+        if _is_common(parameter) and not is_own_timeout:
             continue
         left, text = without_notation(record)
-        if parameter.name in unsupported:
-            continue
         if message := page.options.get(parameter.name):
             text = f"{message}  [required]" if parameter.required else message
             for ours, theirs in page.metavars.items():
@@ -311,10 +331,8 @@ def topic_page(topic: str, root: Any, ctx: Any) -> str:
         _write_commands(root, ctx, formatter, Listed.WITH_SUMMARY, Listed.BY_NAME)
     elif topic == "options":
         formatter.write("Every command accepts these options, before or after its name.\n")
-        rows = [
-            record for one in root.get_params(ctx) if _is_common(one) and (record := one.get_help_record(ctx)) is not None
-        ]
-        _write_section(formatter, "Common options", rows)
+        records = [one.get_help_record(ctx) for one in root.get_params(ctx) if _is_common(one)]
+        _write_section(formatter, "Common options", [record for record in records if record is not None])
         formatter.write("\nAn option overrides its RAFTCTL_* variable, which overrides the context.\n")
         formatter.write("A command for one node takes it as an argument or with --node.\n")
         formatter.write("Requests over https use the proxy in HTTPS_PROXY, except to hosts in NO_PROXY.\n")
@@ -328,6 +346,6 @@ def topic_page(topic: str, root: Any, ctx: Any) -> str:
 def command_help(words: Sequence[str], ctx: Any) -> str:
     """Return the help of the command that `words` name below the root context `ctx`."""
     for word in words:
-        _name, command, _rest = ctx.command.resolve_command(ctx, [word])
+        _resolved_name, command, _rest = ctx.command.resolve_command(ctx, [word])
         ctx = command.make_context(word, [], parent=ctx, resilient_parsing=True)
     return str(ctx.get_help())

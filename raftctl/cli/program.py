@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 import typer
 
 from raftctl import signals
-from raftctl.advice import see
+from raftctl.advice import Advice, see
 from raftctl.cli import completion
 from raftctl.cli.app import root
 from raftctl.cli.help import is_for_etcd
@@ -26,6 +26,7 @@ from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
 
 _NO_SUCH: Final = re.compile(r"No such (?:command '|option: )([^'\s]*)")
+_JSON_WORDS: Final = frozenset({"json", "jsonl", "-ojson", "-ojsonl", "--output=json", "--output=jsonl"})
 _GUESS: Final = re.compile(r" (Did you mean|\(Possible options:).*")
 
 
@@ -98,7 +99,7 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
     """Print what is wrong with the command line, in the output format that the command line asks for."""
     context = getattr(error, "ctx", None)
     message = error.format_message().replace("Value error, ", "")  # a prefix of the validator
-    wants_json = any(word in {"json", "jsonl", "-ojson", "-ojsonl", "--output=json", "--output=jsonl"} for word in arguments)
+    wants_json = not _JSON_WORDS.isdisjoint(arguments)
     if wants_json:
         current.begin(Flags(output=OutputFormat.JSON))  # the line is invalid, but asks for JSON
     if context is not None and message == context.get_help():
@@ -106,7 +107,7 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
             sys.stderr.write(message + "\n")
             return ExitCode.USAGE
         message = f"{context.command_path}: a command is missing"
-    typed = max((path for path in COMMANDS if f" {path} " in f" {' '.join(arguments)} "), key=len, default="")
+    typed = _command_in(arguments)
     # The command does not work on etcd, whatever its options are.
     if context is not None and typed and COMMANDS[typed].instead and is_for_etcd(context):
         refusal = CtlError("not_supported", f"{typed} does not work on etcd", hint=instead_on_etcd(typed))
@@ -114,14 +115,25 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
         return refusal.exit_code
     path = typed if context is None else context.command_path.partition(" ")[2]
     hint = see(path if subcommands(path) else PREFERRED.get(path, path), help=True)
-    if context is not None and (wanted := _NO_SUCH.search(message)) is not None:
-        meant = EQUIVALENTS.get(f"{path} {wanted[1]}".lstrip())
-        if meant is not None:  # Typer's guess goes by spelling, and may name the opposite
-            message = _GUESS.sub("", message)
-            hint = meant
+    equivalent = None if context is None else _equivalent(path, message)
+    if equivalent is not None:  # Typer's guess goes by spelling, and may name the opposite
+        message = _GUESS.sub("", message)
+        hint = equivalent
     message = _with_user_masked(message, arguments)
     current.session.output.error(CtlError("usage", " ".join(message.split()), hint=hint))
     return ExitCode.USAGE
+
+
+def _command_in(arguments: Sequence[str]) -> str:
+    """Return the longest command whose words are on a command line that could not be parsed, or ""."""
+    line = f" {' '.join(arguments)} "
+    return max((path for path in COMMANDS if f" {path} " in line), key=len, default="")
+
+
+def _equivalent(path: str, message: str) -> Advice | None:
+    """Return what to type instead, if the parser's message rejects a command or an option of another tool."""
+    unknown = _NO_SUCH.search(message)
+    return None if unknown is None else EQUIVALENTS.get(f"{path} {unknown[1]}".lstrip())
 
 
 def _with_user_masked(message: str, arguments: Sequence[str]) -> str:

@@ -53,11 +53,12 @@ def _tree(name: str, command: Any, context: Any, of_group: Container[tuple[str, 
 
 def _explain(command: Any) -> Iterator[str]:
     """Yield the reference of `explain`. Its subcommands are only listed, as each is described under its own name."""
-    actions = [
-        f"{name} {sub}" if sub else name
-        for name, one in command.commands.items()
-        for sub in getattr(one, "commands", {"": None})
-    ]
+    actions = []
+    for name, one in command.commands.items():
+        if hasattr(one, "commands"):
+            actions += [f"{name} {sub}" for sub in one.commands]
+        else:
+            actions.append(name)
     yield from ["### explain", "", command.help, "", "    raftctl explain ACTION [the action's options]", ""]
     yield from [f"Actions: {', '.join(f'`{action}`' for action in actions)}.", ""]
     yield from [f"Example: `{example_of('explain')}`", ""]
@@ -115,13 +116,12 @@ def without_notation(record: tuple[str, str]) -> tuple[str, str]:
 
 def help_records(command: Any, context: Any, kind: str, panel: str | None = None) -> list[tuple[str, str]]:
     """Return the name and the help of each `argument` or `option` in a panel."""
-    return [
-        without_notation(record)
-        for parameter in command.get_params(context)
-        if (parameter.param_type_name, getattr(parameter, "rich_help_panel", None)) == (kind, panel)
-        and parameter.name != "help"
-        and (record := parameter.get_help_record(context)) is not None
-    ]
+    records = []
+    for parameter in command.get_params(context):
+        is_in_panel = getattr(parameter, "rich_help_panel", None) == panel
+        if parameter.param_type_name == kind and is_in_panel and parameter.name != "help":
+            records.append(parameter.get_help_record(context))
+    return [without_notation(record) for record in records if record is not None]
 
 
 def _listed(records: list[tuple[str, str]]) -> Iterator[str]:
