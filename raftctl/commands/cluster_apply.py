@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -43,8 +44,8 @@ def apply(
     removed nodes are disabled. The command may be repeated.
     """
     with reporting(session):
-        is_missing = session.settings.context_name and session.settings.context_or_none is None
-        if not is_missing and session.settings.engine is Engine.ETCD:
+        is_context_missing = session.settings.context_name and session.settings.context_or_none is None
+        if not is_context_missing and session.settings.engine is Engine.ETCD:
             raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
         _check_ids(keep or [], revoke or [])
         folder = folder_at(session, directory)
@@ -54,18 +55,27 @@ def apply(
         use_context_of(session, folder)
         if folder.machines and (session.settings.context_name or "").lower() != folder.domain:
             session.described_cluster = folder.domain
-        known = {"none": 0} | {one.place[0]: one.node_id for one in machines_in_use(folder)}
-        typed = {"backups": backups_on, "repairs": repairs_on}
+        nodes_by_host = {one.place[0]: one.node_id for one in machines_in_use(folder)}
         params = ApplyParams(
             directory=str(folder.path.absolute()),
             package=str(path_of(str(package), "--package", code="usage").absolute()) if package else "",
-            timers={name: known[on] if on in known else session.node_id(on) for name, on in typed.items() if on is not None},
+            timers=_timers(session, {"backups": backups_on, "repairs": repairs_on}, nodes_by_host),
             keep=keep or [],
             revoke=revoke or [],
             may_init=not no_init,
             timeout_s=session.timeout_s,
         )
     start(session, Apply(params))
+
+
+def _timers(session: Session, typed: Mapping[str, str | None], nodes_by_host: Mapping[str, int]) -> dict[str, int]:
+    """Return the node of each timer whose option was given. The word `none` becomes 0."""
+    known = {"none": 0, **nodes_by_host}
+    timers = {}
+    for timer, node in typed.items():
+        if node is not None:
+            timers[timer] = known[node] if node in known else session.node_id(node)
+    return timers
 
 
 def _check_ids(keep: list[str], revoke: list[str]) -> None:

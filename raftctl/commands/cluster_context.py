@@ -30,16 +30,20 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
     if flags.endpoint:
         return
     if flags.context:
-        if flags.context.lower() in context_names(folder)[:1] and flags.context not in read_config().contexts:
+        is_name_of_cluster = flags.context.lower() in context_names(folder)[:1]
+        if is_name_of_cluster and flags.context not in read_config().contexts:
             _derive(session, folder, flags.context)
-    elif name := _present_context(settings, folder):
-        if name != settings.context_name:
-            session.switch_context(name)
-    elif folder.machines and not (variable("ENDPOINT") or _reaches(settings, folder)):
+        return
+    if present := _present_context(settings, folder):
+        if present != settings.context_name:
+            session.switch_context(present)
+        return
+    if folder.machines and not variable("ENDPOINT") and not _reaches(settings, folder):
         free = [name for name in context_names(folder) if name not in read_config().contexts]
         _derive(session, folder, free[0] if free else None)
-    else:
-        choose_folder(Settings(flags.but(context=settings.context_name)), folder.path)
+        return
+    # The current cluster stays. This call only refuses a directory that belongs to another cluster.
+    choose_folder(Settings(flags.but(context=settings.context_name)), folder.path)
 
 
 def _present_context(settings: Settings, folder: CertificateFolder) -> str | None:
@@ -50,10 +54,11 @@ def _present_context(settings: Settings, folder: CertificateFolder) -> str | Non
         return None
     if settings.context_name and has_authority_of(folder, settings):
         return settings.context_name
-    others = {name: Settings(settings.flags.but(context=name)) for name in read_config().contexts}
-    return next(
-        (name for name, one in others.items() if has_authority_of(folder, one) and _shares_machine(one, folder)), None
-    )
+    for name in read_config().contexts:
+        other = Settings(settings.flags.but(context=name))
+        if has_authority_of(folder, other) and _shares_machine(other, folder):
+            return name
+    return None
 
 
 def _reaches(settings: Settings, folder: CertificateFolder) -> bool:

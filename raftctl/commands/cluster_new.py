@@ -18,10 +18,11 @@ To change the name of the cluster, delete `certs/` and the machines' directories
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -37,13 +38,13 @@ from raftctl.config.editing import add_context, change_context, check_name, use_
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
 from raftctl.config.file import ContextEntry, read_config
-from raftctl.config.known_clusters import last_reached, recall
+from raftctl.config.known_clusters import KnownCluster, last_reached, recall
 from raftctl.config.settings import Engine, Flags
 from raftctl.credentials.certificate_folder import CertificateFolder, Wanted, wanted_client
 from raftctl.credentials.gitignore import ignore_secrets
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, parse_machine
 from raftctl.credentials.machine_notes import notes_of
-from raftctl.credentials.machines import context_of, machines_in_use, machines_of
+from raftctl.credentials.machines import can_be_services, context_of, machines_in_use, machines_of
 from raftctl.credentials.numbering import check_distinct, numbered
 from raftctl.credentials.tokens import has_admin
 from raftctl.deadline import timeout_means
@@ -74,13 +75,7 @@ def new(
     This also creates the CA, the admin's certificate and the context. Run it again in the same
     directory to add machines, or to correct a machine's address before its node joins.
     """
-    if {".", ":"} & {*name}:
-        hint = Advice("write the cluster's name before the hosts", Command("cluster new", "orders", HOST))
-        raise usage(f"{name!r} is not a valid cluster name", hint)
-    if not is_domain(check_name(name)):
-        raise usage(
-            f"the name {name!r} cannot be part of a DNS name", "use only letters, digits and hyphens, as in orders-eu"
-        )
+    _check_cluster_name(name)
     if renew == bool(hosts):
         example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
         raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
@@ -89,81 +84,119 @@ def new(
     check_distinct(machines)
     folder = folder_at(session, directory, new=name)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
-        hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
-        if (context := context_of(folder)) and not _members(folder, machines_of(folder), client):
-            places = listed(f"{place}/" for place in (folder.path, *folder.machines.values()))
-            hint = Advice(hint, f"to begin again, delete {places}, then", Command("context remove", context[0]))
-        raise CtlError("refused", f"{folder.path} belongs to cluster {folder.domain}; nothing was written", hint=hint)
+        raise _of_other_cluster(folder, client)
     if renew:
         renew_certificates(session, None, days, folder.path)
     else:
         _write_machines(session, folder, name, machines, client)
 
 
+def _check_cluster_name(name: str) -> None:
+    if "." in name or ":" in name:
+        hint = Advice("write the cluster's name before the hosts", Command("cluster new", "orders", HOST))
+        raise usage(f"{name!r} is not a valid cluster name", hint)
+    if not is_domain(check_name(name)):
+        raise usage(
+            f"the name {name!r} cannot be part of a DNS name", "use only letters, digits and hyphens, as in orders-eu"
+        )
+
+
+def _of_other_cluster(folder: CertificateFolder, admin: Wanted) -> CtlError:
+    """Return the refusal of another cluster's directory. Deleting it is advised only if that cluster was never formed."""
+    hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
+    context = context_of(folder)
+    if context and not _members(folder, machines_of(folder), admin):
+        places = listed(f"{place}/" for place in (folder.path, *folder.machines.values()))
+        hint = Advice(hint, f"to begin again, delete {places}, then", Command("context remove", context[0]))
+    return CtlError("refused", f"{folder.path} belongs to cluster {folder.domain}; nothing was written", hint=hint)
+
+
+class _Changes(NamedTuple):
+    """What the command line means for the machines of a directory.
+
+    Attributes:
+        named: The machines of the command line, with their ids.
+        changed: The named machines whose directories must be written.
+        replaced: The earlier and the new machine of each node that gets other addresses.
+        dropped: The earlier machines that are removed.
+        others: The earlier machines that stay, although they were not named.
+        members: The ids that are or were members.
+    """
+
+    named: list[Machine]
+    changed: list[Machine]
+    replaced: list[tuple[Machine, Machine]]
+    dropped: list[Machine]
+    others: list[Machine]
+    members: set[int]
+
+    @property
+    def gone(self) -> list[Machine]:
+        """The earlier machines that are dropped or replaced."""
+        return [*self.dropped, *(old for old, _new in self.replaced)]
+
+    @property
+    def waiting(self) -> list[Machine]:
+        """The machines whose nodes are not members yet."""
+        return sorted(one for one in (*self.named, *self.others) if one.node_id not in self.members)
+
+    @property
+    def is_formed(self) -> bool:
+        return bool(self.members)
+
+
+def _changes(typed: Sequence[Machine], present: Mapping[int, Machine], members: set[int]) -> _Changes:
+    named, dropped = numbered(typed, present, members)
+    changed = [one for one in named if one != present.get(one.node_id)]
+    affected = {one.node_id for one in (*named, *dropped)}
+    return _Changes(
+        named=named,
+        changed=changed,
+        replaced=[(present[one.node_id], one) for one in changed if one.node_id in present],
+        dropped=dropped,
+        others=[one for one in present.values() if one.node_id not in affected],
+        members=members,
+    )
+
+
 def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
     is_first = not folder.certificate("ca").exists()
-    with folder.together() as first:
+    with folder.together() as before_files:
         present = machines_of(folder)
         if not present:
             _check_is_new(session, name)
         members = _members(folder, present, admin) | notes_of(folder).former
-        _check_spares_members(folder, name, typed, {node_id: present[node_id] for node_id in present.keys() & members})
-        machines, dropped = numbered(typed, present, members)
+        of_members = {node_id: present[node_id] for node_id in present.keys() & members}
+        _check_no_member_is_named(folder, name, typed, of_members)
+        changes = _changes(typed, present, members)
         if is_first:
             folder.make_authority(name)
-        if not has_admin(folder.tokens()) or not (present or folder.certificate(admin.stem).exists()):
+        if _needs_admin(folder, admin, is_new_cluster=not present):
             folder.issue([admin])
-        for one in dropped:
+        for one in changes.dropped:
             folder.remove_machine(one.node_id)
-        changed = [one for one in machines if one != present.get(one.node_id)]
-        written = [folder.put_machine(name, one, admin.days) for one in changed]
-        if changed:
+        for one in changes.changed:
+            folder.put_machine(name, one, admin.days)
+        if changes.changed:
             ignore_secrets(folder, name)
-        replaced = [(present[one.node_id], one) for one in changed if one.node_id in present]
-        gone = [*dropped, *(old for old, _new in replaced)]
-        others = [one for one in present.values() if one not in (*gone, *machines)]
-        first.append(
-            lambda: _save_context(
-                folder, name, admin, machines, gone, others, is_formed=bool(members), dry_run=session.flags.dry_run
-            )
-        )
-    if not present and (winner := next(filter(variable, ("ENDPOINT", "CONTEXT")), None)):
-        session.output.warn(f"RAFTCTL_{winner} takes precedence over the context; run: unset RAFTCTL_{winner}")
-    places = [folder.machines[f"node-{one.node_id}"] for one in machines]
-    wrote, removed = ("Would write", "Would remove") if session.flags.dry_run else ("Wrote", "Removed")
-    lines = [f"{wrote} {listed(f'{place}/' for place in written)}." if written else "The directories are up to date."]
-    lines += [
-        f"Node {new.node_id} is now {new.short} instead of {old.short}." for old, new in replaced if old.place != new.place
-    ]
-    lines += [f"{removed} node {one.node_id}, which was {one.short}." for one in dropped]
-    lines += [f"Keep {folder.path}/ on this machine: it has the keys of the CA and of the admin."] * is_first
-    view: list[Part] = [*map(session.output.prose, lines)]
-    waiting = sorted(one for one in (*machines, *others) if one.node_id not in members)
-    if len(waiting) > len(machines) and not gone:
-        nodes = listed(f"{one.node_id} ({one.short})" for one in waiting)
-        correct = Advice("To correct a mistyped host", folder.command(Command("cluster new", name, f"ID={HOST}")))
-        view += [session.output.prose(f"Nodes {nodes} are not members yet."), correct]
-    are_services = len({one.host for one in waiting if not one.is_local}) == len(waiting)
-    if not session.flags.dry_run and are_services:
-        apply = Labelled("  ", folder.command(Command("cluster apply", package="wheels")))
-        view += ["", f"Install over ssh{'' if members else ', and form the cluster'} (wheels/ has the package):", apply]
-        view += _last_step(folder, machines, is_formed=True) if members else []
-    elif not session.flags.dry_run:
-        shown = [(one, place) for one, place in zip(machines, places, strict=True) if place in written or not written]
-        view += ["The steps for the other machines stay the same."] * (len(shown) < len(machines))
-        view += ["", *_start_by_hand(shown), *_last_step(folder, machines, is_formed=bool(members))]
-    items = [
-        {"node": one.node_id, "folder": str(place), "raft": one.raft, "management": one.url, "changed": one in changed}
-        for one, place in zip(machines, places, strict=True)
-    ]
-    data = {
-        "cluster": name,
-        "certificates": str(folder.path),
-        "items": items,
-        "removed": [one.node_id for one in dropped],
-        "changed": bool(changed or dropped),
-    }
-    session.output.show("plan" if session.flags.dry_run else "machines", data, view, items=items, names=places)
+        before_files.append(partial(_save_context, folder, name, admin, changes, dry_run=session.flags.dry_run))
+    if not present:
+        _warn_of_variable(session)
+    _show_machines(session, folder, name, changes, is_first=is_first)
+
+
+def _needs_admin(folder: CertificateFolder, admin: Wanted, *, is_new_cluster: bool) -> bool:
+    if not has_admin(folder.tokens()):
+        return True
+    return is_new_cluster and not folder.certificate(admin.stem).exists()
+
+
+def _warn_of_variable(session: Session) -> None:
+    """Warn if a variable keeps later commands from using the new context."""
+    for name in ("ENDPOINT", "CONTEXT"):
+        if variable(name):
+            session.output.warn(f"RAFTCTL_{name} takes precedence over the context; run: unset RAFTCTL_{name}")
+            return
 
 
 def _check_is_new(session: Session, name: str) -> None:
@@ -188,27 +221,45 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
     """
     if not present:
         return set()
-    context = context_of(folder)
+    context, entry = context_of(folder) or (None, None)
+    answers, removed = _ask_nodes(folder, context, admin)
+    statuses = [one for one in answers if isinstance(one, NodeStatus) and one.cluster.lower() == folder.domain]
+    remembered = last_reached(context) if context else None
+    if any(status.membership.members for status in statuses):
+        last = _highest_id(statuses, removed, remembered)
+        return {last, *(node_id for node_id in present if node_id < last)}
+    if remembered or (entry is not None and entry.cluster_id):
+        return set(present)
+    is_denied = any(isinstance(one, CtlError) and one.exit_code is ExitCode.AUTH for one in answers)
+    is_unknown = context is None and not statuses
+    return set(present) if is_denied or is_unknown else set()
+
+
+def _highest_id(statuses: Sequence[NodeStatus], removed: set[int], remembered: KnownCluster | None) -> int:
+    """Return the highest id that a member is known to have had. Ids are given out in ascending order."""
+    ids = {node_id for status in statuses for node_id in status.membership.members} | removed
+    if remembered is not None:
+        ids.update(remembered.nodes.values())
+    return max(ids)
+
+
+def _ask_nodes(
+    folder: CertificateFolder, context: str | None, admin: Wanted
+) -> tuple[list[NodeStatus | CtlError], set[int]]:
+    """Return the answers of the directory's machines, and the nodes that were removed from their cluster."""
     urls = list({one.url for one in machines_in_use(folder)})
-    certificate = folder.certificate(admin.stem)
-    flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if certificate.exists() else None)
-    flags = Flags(context=context[0]) if context else flags
-    removed: set[int] = set()
+    if context:
+        flags = Flags(context=context)
+    else:
+        certificate = folder.certificate(admin.stem)
+        flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if certificate.exists() else None)
     with closing(Session(flags.but(engine=Engine.RAFT, request_timeout=_ANSWER_WITHIN, dry_run=True, quiet=True))) as asking:
         try:
             with closing(asking.engine_at(urls)) as client:
                 answers = list(client.statuses_at(urls).values())
-                removed = _removed(client, answers)
+                return answers, _removed(client, answers)
         except CtlError as error:
-            answers = [error]
-    statuses = [one for one in answers if isinstance(one, NodeStatus) and one.cluster.lower() == folder.domain]
-    known = last_reached(context[0]) if context else None
-    if ids := [node_id for status in statuses for node_id in status.membership.members]:
-        last = max([*ids, *removed, *(known.nodes.values() if known else ())])
-        return {last, *(node_id for node_id in present if node_id < last)}
-    is_denied = any(isinstance(one, CtlError) and one.exit_code is ExitCode.AUTH for one in answers)
-    is_pinned = context is not None and context[1].cluster_id
-    return set(present) if known or is_pinned or is_denied or not (context or statuses) else set()
+            return [error], set()
 
 
 def _removed(client: HttpClusterClient, answers: Sequence[NodeStatus | CtlError]) -> set[int]:
@@ -219,7 +270,7 @@ def _removed(client: HttpClusterClient, answers: Sequence[NodeStatus | CtlError]
     return set()
 
 
-def _check_spares_members(
+def _check_no_member_is_named(
     folder: CertificateFolder, name: str, typed: Sequence[Machine], members: Mapping[int, Machine]
 ) -> None:
     """Refuse a machine that has the id of a member.
@@ -241,55 +292,117 @@ def _check_spares_members(
             raise CtlError(
                 "refused", f"node {one.node_id} is already part of cluster {name}; nothing was written", hint=hint
             )
-        if not one.node_id and (owner := taken.get(one.management) or taken.get(one.raft)):
+        owner = taken.get(one.management) or taken.get(one.raft)
+        if owner and not one.node_id:
             hint = Advice(Advice("list only the new machines"), "for a new node at the same address", other_id)
             message = f"node {owner.node_id} of cluster {name} is already at {owner.short}; nothing was written"
             raise CtlError("refused", message, hint=hint)
 
 
-def _save_context(
-    folder: CertificateFolder,
-    name: str,
-    admin: Wanted,
-    machines: Sequence[Machine],
-    gone: Collection[Machine],
-    others: Collection[Machine],
-    *,
-    is_formed: bool,
-    dry_run: bool,
-) -> None:
+def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: _Changes, *, dry_run: bool) -> None:
     """Add the context and make it the current one, or change its endpoints."""
-    stale = {one.place for one in gone} - {one.place for one in (*machines, *others)}
+    stale = {one.place for one in changes.gone} - {one.place for one in (*changes.named, *changes.others)}
 
     def changed(now: ContextEntry) -> ContextEntry:
-        urls = [*(url for url in now.endpoints if host_and_port(url) not in stale), *(one.url for one in machines)]
+        urls = [url for url in now.endpoints if host_and_port(url) not in stale]
+        urls += [one.url for one in changes.named]
         return msgspec.structs.replace(now, endpoints=tuple(dict.fromkeys(urls)))
 
     if (context := context_of(folder)) is not None:
         change_context(context[0], changed, dry_run=dry_run)
-    elif not is_formed and name not in read_config().contexts:
-        authority, certificate = (str(folder.certificate(stem).absolute()) for stem in ("ca", admin.stem))
-        entry = ContextEntry(endpoints=tuple(one.url for one in others), cacert=authority, cert=certificate)
+    elif not changes.is_formed and name not in read_config().contexts:
+        entry = ContextEntry(
+            endpoints=tuple(one.url for one in changes.others),
+            cacert=str(folder.certificate("ca").absolute()),
+            cert=str(folder.certificate(admin.stem).absolute()),
+        )
         add_context(name, changed(entry), dry_run=dry_run)
         if not dry_run:
             use_context(name)
 
 
-def _start_by_hand(pairs: Sequence[tuple[Machine, Path]]) -> list[Part]:
-    """Return the commands for nodes that cannot be services, because they are local or share a machine."""
-    starts = [
-        f"  {EngineCommand('serve', config=(place if one.is_local else Path(place.name)) / SETTINGS_FILE)}"
-        + (" &" if one.is_local else f"   # on {one.host}, with a copy of the directory")
-        for one, place in pairs
+def _directory_of(folder: CertificateFolder, machine: Machine) -> Path:
+    return folder.machines[f"node-{machine.node_id}"]
+
+
+def _show_machines(session: Session, folder: CertificateFolder, name: str, changes: _Changes, *, is_first: bool) -> None:
+    dry_run = session.flags.dry_run
+    prose = session.output.prose
+    view: list[Part] = [prose(line) for line in _what_changed(folder, changes, dry_run=dry_run)]
+    if is_first:
+        view.append(prose(f"Keep {folder.path}/ on this machine: it has the keys of the CA and of the admin."))
+    if len(changes.waiting) > len(changes.named) and not changes.gone:
+        nodes = listed(f"{one.node_id} ({one.short})" for one in changes.waiting)
+        correct = Advice("To correct a mistyped host", folder.command(Command("cluster new", name, f"ID={HOST}")))
+        view += [prose(f"Nodes {nodes} are not members yet."), correct]
+    if not dry_run:
+        view += _steps_over_ssh(folder, changes) if can_be_services(changes.waiting) else _steps_by_hand(folder, changes)
+    items = [
+        {
+            "node": one.node_id,
+            "folder": str(_directory_of(folder, one)),
+            "raft": one.raft,
+            "management": one.url,
+            "changed": one in changes.changed,
+        }
+        for one in changes.named
     ]
-    return ["Start each node:", *starts]
+    data = {
+        "cluster": name,
+        "certificates": str(folder.path),
+        "items": items,
+        "removed": [one.node_id for one in changes.dropped],
+        "changed": bool(changes.changed or changes.dropped),
+    }
+    directories = [_directory_of(folder, one) for one in changes.named]
+    session.output.show("plan" if dry_run else "machines", data, view, items=items, names=directories)
 
 
-def _last_step(folder: CertificateFolder, machines: Sequence[Machine], *, is_formed: bool) -> list[Part]:
+def _what_changed(folder: CertificateFolder, changes: _Changes, *, dry_run: bool) -> Iterator[str]:
+    wrote, removed = ("Would write", "Would remove") if dry_run else ("Wrote", "Removed")
+    if changes.changed:
+        directories = listed(f"{_directory_of(folder, one)}/" for one in changes.changed)
+        yield f"{wrote} {directories}."
+    else:
+        yield "The directories are up to date."
+    for old, new in changes.replaced:
+        if old.place != new.place:
+            yield f"Node {new.node_id} is now {new.short} instead of {old.short}."
+    for one in changes.dropped:
+        yield f"{removed} node {one.node_id}, which was {one.short}."
+
+
+def _steps_over_ssh(folder: CertificateFolder, changes: _Changes) -> list[Part]:
+    apply = Labelled("  ", folder.command(Command("cluster apply", package="wheels")))
+    if not changes.is_formed:
+        return ["", "Install over ssh, and form the cluster (wheels/ has the package):", apply]
+    return ["", "Install over ssh (wheels/ has the package):", apply, *_last_step(folder, changes)]
+
+
+def _steps_by_hand(folder: CertificateFolder, changes: _Changes) -> list[Part]:
+    """Return the steps for nodes that cannot be services, because they are local or share a machine."""
+    shown = changes.changed or changes.named
+    steps: list[Part] = []
+    if len(shown) < len(changes.named):
+        steps.append("The steps for the other machines stay the same.")
+    steps += ["", "Start each node:"]
+    for one in shown:
+        directory = _directory_of(folder, one)
+        if one.is_local:
+            steps.append(f"  {EngineCommand('serve', config=directory / SETTINGS_FILE)} &")
+        else:
+            serve = EngineCommand("serve", config=Path(directory.name, SETTINGS_FILE))
+            steps.append(f"  {serve}   # on {one.host}, with a copy of the directory")
+    return [*steps, *_last_step(folder, changes)]
+
+
+def _last_step(folder: CertificateFolder, changes: _Changes) -> list[Part]:
     context = other_context(folder)
-    if not is_formed:
+    if not changes.is_formed:
         return ["Form the cluster:", Labelled("  ", Command("init", **context))]
-    add = Command("member add", *(one.short for one in machines), voter=True, **context)
-    replace = Command("replace-node", NODE, with_=machines[0].short, **context)
-    instead: list[Part] = ["Or use it to replace a node that is permanently lost:", Labelled("  ", replace)]
-    return ["Add to the cluster:", Labelled("  ", add), *(instead if len(machines) == 1 else [])]
+    hosts = [one.short for one in changes.named]
+    steps: list[Part] = ["Add to the cluster:", Labelled("  ", Command("member add", *hosts, voter=True, **context))]
+    if len(hosts) == 1:
+        replace = Command("replace-node", NODE, with_=hosts[0], **context)
+        steps += ["Or use it to replace a node that is permanently lost:", Labelled("  ", replace)]
+    return steps

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated
 
 import msgspec
@@ -51,7 +52,8 @@ def init(
 
     def outcome(leader: int | None) -> str:
         voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
-        return f"Cluster {cluster} formed: {voters}" + (f"; node {leader} is the leader" if leader is not None else "")
+        formation = f"Cluster {cluster} formed: {voters}"
+        return formation if leader is None else f"{formation}; node {leader} is the leader"
 
     def send() -> ActionReply:
         if abort:
@@ -59,11 +61,16 @@ def init(
         reply = formed or session.engine.init(members, wait_s=wait_s(session))
         return msgspec.structs.replace(reply, detail=outcome(reply.leader)) if reply.observed and reply.changed else reply
 
+    what = (
+        f"abort the init of cluster {cluster}"
+        if abort
+        else f"initialise cluster {cluster} with {node_list(sorted(members))}"
+    )
+    if replaced:
+        what += " again, without its data"
     action = Action(
         name="init",
-        what=f"abort the init of cluster {cluster}"
-        if abort
-        else f"initialise cluster {cluster} with {node_list(sorted(members))}" + " again, without its data" * bool(replaced),
+        what=what,
         node=observed.statuses[0].node_id,
         requested=requests.Init(abort=True) if abort else requests.Init(sorted(members)),
         tier=Tier.MODERATE if replaced else Tier.MILD,
@@ -85,11 +92,14 @@ def _bind_context(session: Session) -> None:
     """
     name = session.settings.context_name
     entry = session.settings.context
-    if name and entry and session.settings.endpoints_are_of_context and not entry.cluster_id and recall(name) is None:
-        answers = session.engine.statuses_at(session.settings.endpoints)
-        formed = {url: one for url, one in answers.items() if isinstance(one, NodeStatus) and one.cluster_id}
-        if len({one.cluster_id for one in formed.values()}) == 1:
-            ClusterIdentity(name).adopt(formed)
+    if not name or entry is None or not session.settings.endpoints_are_of_context:
+        return
+    if entry.cluster_id or recall(name) is not None:
+        return
+    answers = session.engine.statuses_at(session.settings.endpoints)
+    formed = {url: one for url, one in answers.items() if isinstance(one, NodeStatus) and one.cluster_id}
+    if len({one.cluster_id for one in formed.values()}) == 1:
+        ClusterIdentity(name).adopt(formed)
 
 
 def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply | None:
@@ -112,28 +122,7 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
     if given:
         return ask_members(session, given)
     observed = session.client.observe(full_timeout_for=ALL_NODES)
-    if observed.balancers and not observed.membership.configs:  # empty nodes do not know each other
-        message = f"{observed.balancers[0]} is a load balancer for several nodes, so raftctl may have missed some; no cluster was formed"
-        raise CtlError(
-            "refused", message, hint=Advice("give the direct address of each node", Command("init", member=[URL, URL]))
-        )
-    wrong = next((node for node in observed.nodes if node.is_misplaced), None)
-    if wrong is not None and wrong.error is not None:
-        message = f"{wrong.management} {wrong.silence}; no cluster was formed"
-        raise CtlError("refused", message, hint=wrong.error.hint, rule_ids=[wrong.error.code])
-    names = {status.cluster: node.management for node in observed.nodes if (status := node.status) is not None}
-    if len(names) > 1:
-        detail = ", ".join(f"{url} belongs to {name!r}" for name, url in sorted(names.items()))
-        hint = "set the same cluster name in every node.toml, and restart the nodes that you changed"
-        raise CtlError(
-            "refused", f"the nodes are set up for different clusters: {detail}", hint=hint, rule_ids=["other_cluster"]
-        )
-    silent = [node.management for node in observed.nodes if node.status is None]
-    if silent:
-        correct = Command("cluster new", observed.cluster, f"ID={HOST}")
-        start = Advice("start those nodes, or list the members with --member")
-        advice = Advice(start, "to correct a host that you gave to cluster new", correct)
-        raise CtlError("unreachable", f"these endpoints do not answer: {', '.join(silent)}", hint=advice)
+    _check_can_form_cluster(observed)
     advertised = {
         node.node_id: msgspec.convert((node.raw or {}).get("advertised", {}), Address)
         for node in observed.nodes
@@ -144,6 +133,35 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
     return advertised
 
 
+def _check_can_form_cluster(observed: Observation) -> None:
+    """Check that each endpoint leads to one node that answers, and that all nodes are set up for one cluster."""
+    if observed.balancers and not observed.membership.configs:  # empty nodes do not know each other
+        message = f"{observed.balancers[0]} is a load balancer for several nodes, so raftctl may have missed some; no cluster was formed"
+        raise CtlError(
+            "refused", message, hint=Advice("give the direct address of each node", Command("init", member=[URL, URL]))
+        )
+
+    wrong = next((node for node in observed.nodes if node.is_misplaced), None)
+    if wrong is not None and wrong.error is not None:
+        message = f"{wrong.management} {wrong.silence}; no cluster was formed"
+        raise CtlError("refused", message, hint=wrong.error.hint, rule_ids=[wrong.error.code])
+
+    names = {node.status.cluster: node.management for node in observed.nodes if node.status is not None}
+    if len(names) > 1:
+        detail = ", ".join(f"{url} belongs to {name!r}" for name, url in sorted(names.items()))
+        hint = "set the same cluster name in every node.toml, and restart the nodes that you changed"
+        raise CtlError(
+            "refused", f"the nodes are set up for different clusters: {detail}", hint=hint, rule_ids=["other_cluster"]
+        )
+
+    silent = [node.management for node in observed.nodes if node.status is None]
+    if silent:
+        correct = Command("cluster new", observed.cluster, f"ID={HOST}")
+        start = Advice("start those nodes, or list the members with --member")
+        advice = Advice(start, "to correct a host that you gave to cluster new", correct)
+        raise CtlError("unreachable", f"these endpoints do not answer: {', '.join(silent)}", hint=advice)
+
+
 def runtime_config_get(session: Session, node: OnlyNodeOption = None) -> None:
     """Show which automatic actions are switched on."""
     observed = session.observe(full_timeout_for=() if node is None else [node])
@@ -152,13 +170,10 @@ def runtime_config_get(session: Session, node: OnlyNodeOption = None) -> None:
         reachable_status(observed, node)
         chosen = tuple(report for report in observed.nodes if report.node_id == node)
     items = [_flags_of(report) for report in chosen]
-    rows: list[list[Cell | str]] = []
     for item in items:
-        who = "?" if item["node"] is None else str(item["node"])
-        flags = ["-" if item[name] is None else _word(on=bool(item[name])) for name in _FLAGS]
-        rows.append([who, *flags, Cell(str(item["error"] or ""), Tone.BAD)])
         if item["error"]:
-            session.output.warn(f"node {who} did not answer: {item['error']}")
+            session.output.warn(f"node {_node_of(item)} did not answer: {item['error']}")
+    rows = [_row(item) for item in items]
     columns = [Column("NODE", right=True), *(Column(name.upper()) for name in _FLAGS), Column("NOTE")]
     names = [item["node"] for item in items if item["node"] is not None]
     session.output.show_items("runtime-config", items, [Table(columns, rows)], names=names)
@@ -170,6 +185,15 @@ def _flags_of(report: NodeReport) -> dict[str, object]:
         return {"node": report.node_id, **dict.fromkeys(_FLAGS), "error": report.why_no_status}
     flags = {name: getattr(status.runtime_config, name) for name in _FLAGS}
     return {"node": status.node_id, **flags, "error": None}
+
+
+def _node_of(item: Mapping[str, object]) -> str:
+    return "?" if item["node"] is None else str(item["node"])
+
+
+def _row(item: Mapping[str, object]) -> list[Cell | str]:
+    flags = ["-" if item[name] is None else _word(on=bool(item[name])) for name in _FLAGS]
+    return [_node_of(item), *flags, Cell(str(item["error"] or ""), Tone.BAD)]
 
 
 def runtime_config_set(
@@ -184,9 +208,13 @@ def runtime_config_set(
     The setting lasts until the node restarts. It does not affect triggers such as `raftctl trigger elect`.
     """
     flags = dict(map(_parse_flag, setting))
-    observed = session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
-    leader = leader_of(session, observed) if node is None else None
-    chosen = node or by_default(session, observed, leader.node_id if leader is not None else observed.statuses[0].node_id)
+    if node is None:
+        observed = session.observe_with_leader()
+        leader = leader_of(session, observed)
+        chosen = by_default(session, observed, (leader or observed.statuses[0]).node_id)
+    else:
+        observed = session.observe(full_timeout_for=[node])
+        chosen = node
     before = reachable_status(observed, chosen).runtime_config
     steps = [
         f"node {chosen}: {name} {_word(on=getattr(before, name))} -> {_word(on=value)}" for name, value in flags.items()
