@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -77,18 +77,16 @@ def doctor(
     healing = heal(session, lambda twice: _gather(session, twice=twice)) if fix else None
     facts = _gather(session) if healing is None else healing.facts
     report = examine(facts)
-    data: dict[str, Any] = _data(facts, report) | (
-        {} if healing is None else {"fixes": healing.fixes, "stopped": healing.stopped, "changed": healing.changed}
-    )
-    session.output.show(
-        "diagnosis",
-        data,
-        [*_view(session, facts, report), *(() if healing is None else healing_view(session, healing))],
-        items=data["findings"],
-        names=list(dict.fromkeys(one.rule for one in report.found)),
-    )
-    has_failed = healing is not None and any(one.exit_code for one in healing.fixes)
-    session.exit_code = exit_code(facts, report) or (ExitCode.DEGRADED if has_failed else ExitCode.DONE)
+    data = _data(facts, report)
+    view = _view(session, facts, report)
+    if healing is not None:
+        data |= {"fixes": healing.fixes, "stopped": healing.stopped, "changed": healing.changed}
+        view += healing_view(session, healing)
+    rules = list(dict.fromkeys(one.rule for one in report.found))
+    session.output.show("diagnosis", data, view, items=data["findings"], names=rules)
+    session.exit_code = exit_code(facts, report)
+    if session.exit_code == ExitCode.DONE and healing is not None and healing.has_failed:
+        session.exit_code = ExitCode.DEGRADED
 
 
 def diagnosis(session: Session) -> dict[str, Any]:
@@ -98,13 +96,15 @@ def diagnosis(session: Session) -> dict[str, Any]:
 
 
 def _data(facts: DoctorInput, report: Report) -> dict[str, Any]:
-    return {
+    data = {
         "cluster": facts.now.cluster or None,
         "worst": report.worst.value if report.worst is not None else None,
         "findings": [_item(one) for one in report.found],
         "rules": list(report.rules),
-        **({"etcd": msgspec.to_builtins(facts.etcd, str_keys=True)} if facts.now.is_etcd else {}),
     }
+    if facts.now.is_etcd:
+        data["etcd"] = msgspec.to_builtins(facts.etcd, str_keys=True)
+    return data
 
 
 def _judge(session: Session) -> tuple[Observation, Health]:
@@ -118,14 +118,20 @@ def _judge(session: Session) -> tuple[Observation, Health]:
 
 
 def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) -> DoctorInput:
+    """Collect everything that the rules examine.
+
+    Args:
+        only_judged: Whether to leave out the figures of etcd that are only displayed.
+        twice: Whether to poll a second time, which the rules about elections and links need.
+    """
     session.warns_of_credentials = False
     before = session.client.observe()
-    clocks = session.client.clocks([node.node_id for node in before.nodes if node.status is not None and node.node_id])
+    clocks = _clocks(session, before)
     again = _second_poll(session) if twice else None
     now = before if again is None else again
     settings = _settings(session, now)
     entry = session.settings.context_or_none
-    known = recall(session.settings.context_name or "") if session.settings.endpoints_are_of_context else None
+    known_cluster, lost_cluster = _remembered_ids(session)
     folder = _own_folder(session)
     tokens = None if folder is None else _tokens_in(folder)
     run = current_run(session, now)
@@ -138,15 +144,15 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         context=session.settings.context_name,
         endpoints=session.settings.endpoints,
         are_endpoints_typed=not session.settings.endpoints_are_of_context,
-        clocks={node: Clock(*ahead_s) for node, ahead_s in clocks.items()},
+        clocks=clocks,
         exposed_token=_exposed_token(session.settings.token_file),
         ending_certificates=_ending_certificates(session, now),
         authorities=_authorities(session),
         certificate_folder=folder or folder_of(session.settings.cacert),
         version=__version__,
         is_local=entry is not None and bool(entry.sandbox),
-        known_cluster=known.id if known is not None else "",
-        lost_cluster=known.lost if known is not None else "",
+        known_cluster=known_cluster,
+        lost_cluster=lost_cluster,
         living_cluster=_living_cluster(session, now),
         unfinished_runs=unfinished,
         half_restored=half_restored,
@@ -157,12 +163,25 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         backup_problem=_backup_problem(session, now),
         settings=settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
-        has_tokens_file=_has_tokens_file(session, [node for node, one in settings.items() if one is not None], tokens),
+        has_tokens_file=_has_tokens_file(session, settings, tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(folder, now) if folder and tokens is not None else {},
-        revoked_names=_revoked_names(session, now) if admitted_by_name(now, settings.values()) else frozenset(),
+        revoked_names=_revoked_names(session, now, settings),
         leftovers=_leftovers(session, now) if run is None else Leftovers(),
     )
+
+
+def _clocks(session: Session, observed: Observation) -> dict[int, Clock]:
+    answering = [node.node_id for node in observed.nodes if node.status is not None and node.node_id]
+    return {node: Clock(*ahead_s) for node, ahead_s in session.client.clocks(answering).items()}
+
+
+def _remembered_ids(session: Session) -> tuple[str, str]:
+    """Return the id of the context's cluster, and that of a lost cluster that it has replaced. Each may be empty."""
+    if not session.settings.endpoints_are_of_context:
+        return "", ""
+    known = recall(session.settings.context_name or "")
+    return ("", "") if known is None else (known.id, known.lost)
 
 
 def _leftovers(session: Session, observed: Observation) -> Leftovers:
@@ -202,7 +221,9 @@ def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[s
     return found
 
 
-def _revoked_names(session: Session, observed: Observation) -> frozenset[str]:
+def _revoked_names(session: Session, observed: Observation, settings: Mapping[int, NodeSettings | None]) -> frozenset[str]:
+    if not admitted_by_name(observed, settings.values()):
+        return frozenset()
     return revoked_names(log.items for log in Reports(observed, "history", session.engine.audit_lines).found.values())
 
 
@@ -217,8 +238,10 @@ def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings
     """Return the settings of the nodes that answer. The value is None for a node that is too old to report settings."""
     found: dict[int, NodeSettings | None] = {}
     for node, one in session.client.settings([status.node_id for status in observed.statuses]).items():
-        if isinstance(one, NodeSettings) or one.status == HTTPStatus.NOT_FOUND:
-            found[node] = one if isinstance(one, NodeSettings) else None
+        if isinstance(one, NodeSettings):
+            found[node] = one
+        elif one.status == HTTPStatus.NOT_FOUND:
+            found[node] = None
         else:
             session.output.warn(f"the tokens and settings of node {node} are unknown: {one.message}")
     return found
@@ -243,11 +266,20 @@ def _tokens_in(folder: Path) -> list[TokenLine] | None:
         return None
 
 
-def _has_tokens_file(session: Session, nodes: Sequence[int], lines: Sequence[TokenLine] | None) -> dict[int, bool]:
-    """Return whether each node uses these tokens; only an admin may ask."""
-    answers = {} if lines is None else session.client.settings(nodes, tag_of(lines))
-    codes = {node: one.code if isinstance(one, CtlError) else "" for node, one in answers.items()}
-    return {node: not code for node, code in codes.items() if code in {"", "precondition_failed"}}
+def _has_tokens_file(
+    session: Session, settings: Mapping[int, NodeSettings | None], lines: Sequence[TokenLine] | None
+) -> dict[int, bool]:
+    """Return whether each node that reports its settings uses these tokens; only an admin may ask."""
+    if lines is None:
+        return {}
+    nodes = [node for node, one in settings.items() if one is not None]
+    found = {}
+    for node, answer in session.client.settings(nodes, tag_of(lines)).items():
+        if not isinstance(answer, CtlError):
+            found[node] = True
+        elif answer.code == "precondition_failed":
+            found[node] = False
+    return found
 
 
 def _backup_problem(session: Session, observed: Observation) -> str:
@@ -308,7 +340,8 @@ def _unfinished(session: Session, observed: Observation) -> tuple[dict[str, Advi
     from raftctl.runbook.resume_advice import has_mixed_data, how_to_end  # noqa: PLC0415 (it loads the runbooks)
 
     advice = {run.run_id: how_to_end(session, observed, run) for run in runs}
-    return advice, runs[0].run_id if has_mixed_data(runs[0]) else None
+    half_restored = runs[0].run_id if has_mixed_data(runs[0]) else None
+    return advice, half_restored
 
 
 def _item(one: Diagnosis) -> dict[str, object]:
@@ -334,35 +367,46 @@ def _figures_of_etcd(session: Session, facts: DoctorInput, *, has_problems: bool
 
 def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
     observed = facts.now
-    tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
     prose = session.output.prose
-    lines: list[Part] = [
-        prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed),
-        "",
-    ]
+    headline = prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed)
     fixes = [one.likely_advice if session.output.is_brief else one.advice for one in report.found]
-    for one, fix, next_fix in itertools.zip_longest(report.found, fixes, fixes[1:]):
-        where = f"node {one.node}: " if one.node is not None else ""
-        label = f"{one.severity.value:<4}"
-        text = prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
-        lines.append(session.output.line(label, tones[one.severity]) + text.removeprefix(label))
-        # Consecutive findings with the same fix print the fix once.
-        if fix and fix != next_fix:
-            lines.append(Labelled("      fix: ", fix))
-    count = len(report.found)
+    lines: list[Part] = [headline, "", *_finding_lines(session, report.found, fixes)]
     if session.output.wide:
-        sound = [rule for rule in report.rules if rule not in {one.rule for one in report.found}]
-        lines += [f"{session.output.line('ok  ', Tone.GOOD)}  {title_of(rule)}" for rule in sound]
-    if count or session.output.wide:
+        lines += _passed_lines(session, report)
+    if report.found or session.output.wide:
         lines.append("")
     problems = dict.fromkeys(title_of(one.rule) for one in report.found if one.severity is not Severity.INFO)
     if observed.is_etcd:
         lines += _figures_of_etcd(session, facts, has_problems=bool(problems))
-    if (members := observed.membership.nodes) and all(map(facts.has_tokens_file.get, members)):
+    members = observed.membership.nodes
+    if members and all(facts.has_tokens_file.get(node) for node in members):
         lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
-    found = counted(count, "finding") if count else "no problems"
-    more = "" if fixes == [one.advice for one in report.found] else " If a fix does not help, -o wide shows others."
-    lines.append(f"{len(report.rules)} rules checked: {found}.{more}")
+    lines.append(_summary(report, fixes))
     if problems and observed.is_etcd:  # the tables push the findings off a small terminal
         lines.append(prose(f"Problems, with their fixes above: {', '.join(problems)}."))
     return lines
+
+
+def _finding_lines(session: Session, found: Sequence[Diagnosis], fixes: Sequence[Advice]) -> Iterator[Part]:
+    """Yield each finding with its fix. Consecutive findings with the same fix print the fix once."""
+    tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
+    for one, fix, next_fix in itertools.zip_longest(found, fixes, fixes[1:]):
+        where = f"node {one.node}: " if one.node is not None else ""
+        label = f"{one.severity.value:<4}"
+        text = session.output.prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
+        yield session.output.line(label, tones[one.severity]) + text.removeprefix(label)
+        if fix and fix != next_fix:
+            yield Labelled("      fix: ", fix)
+
+
+def _passed_lines(session: Session, report: Report) -> list[str]:
+    failed = {one.rule for one in report.found}
+    return [f"{session.output.line('ok  ', Tone.GOOD)}  {title_of(rule)}" for rule in report.rules if rule not in failed]
+
+
+def _summary(report: Report, shown_fixes: list[Advice]) -> str:
+    found = counted(len(report.found), "finding") if report.found else "no problems"
+    summary = f"{len(report.rules)} rules checked: {found}."
+    if shown_fixes != [one.advice for one in report.found]:
+        summary += " If a fix does not help, -o wide shows others."
+    return summary

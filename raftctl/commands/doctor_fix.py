@@ -70,6 +70,11 @@ class Healing(NamedTuple):
         """Whether a fix has changed something, or would in a dry run."""
         return any(fix.changed for fix in self.fixes)
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the command of a fix has ended with a nonzero exit code."""
+        return any(fix.exit_code for fix in self.fixes)
+
 
 def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     """Fix problems until no problem with an automatic fix is left. A dry run only lists the fixes.
@@ -82,66 +87,91 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         CtlError: The operator has interrupted a fix.
     """
     fixes: list[Fix] = []
-    is_thorough = session.flags.dry_run
-    settling = None
-    known: set[tuple[str, int | None]] | None = None
+    polls_twice = session.flags.dry_run
+    settling: Deadline | None = None
+    first_report: Report | None = None
     while True:
         session.deadline.restart()
-        facts = gather(is_thorough)
+        facts = gather(polls_twice)
         report = examine(facts)
-        problems = {(one.rule, one.node) for one in report.found if one.severity is not Severity.INFO}
-        known = problems if known is None else known
+        if first_report is None:
+            first_report = report
         stopped: list[str] = []
         due = _due(session, facts.now, report, fixes, stopped)
         if session.flags.dry_run:
             fixes += due
-        elif (fix := next(due, None)) is not None:
+            break
+        if (fix := next(due, None)) is not None:
             fixes.append(fix)
             _carry_out(session, fix)
-            is_thorough = True
+            polls_twice = True
             settling = Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
             continue
-        elif not is_thorough:
-            is_thorough = True
+        if not polls_twice:
+            polls_twice = True
             continue
-        may_pass = bool(problems - known) or any(node == fix.node for _rule, node in problems for fix in fixes)
-        if _is_changing(facts) and exit_code(facts, report) and not session.flags.dry_run:
-            may_pass = True
+        # Nothing is left to fix. Wait only for problems that may pass by themselves.
+        if _is_changing(facts) and exit_code(facts, report):
             settling = settling or Deadline(_SETTLE_S)
-        if settling is None or not may_pass or not settling.again():
-            return Healing(facts, report, fixes, list(dict.fromkeys(stopped)))
+        elif not _may_be_after_effect(report, first_report, fixes):
+            break
+        if settling is None or not settling.again():
+            break
+    return Healing(facts, report, fixes, list(dict.fromkeys(stopped)))
+
+
+def _may_be_after_effect(report: Report, first_report: Report, fixes: list[Fix]) -> bool:
+    """Return whether a problem is new since the first diagnosis, or concerns a node that was just fixed."""
+    problems = _problems(report)
+    fixed_nodes = {fix.node for fix in fixes}
+    return bool(problems - _problems(first_report)) or any(node in fixed_nodes for _rule, node in problems)
+
+
+def _problems(report: Report) -> set[tuple[str, int | None]]:
+    return {(one.rule, one.node) for one in report.found if one.severity is not Severity.INFO}
 
 
 def _is_changing(facts: DoctorInput) -> bool:
     """Return whether a diagnosis may have caught a planned restart between two of its requests."""
     if facts.run is not None and facts.run.running:
         return True
-    before, now = ({(one.node_id, one.leader) for one in poll.statuses} for poll in (facts.before, facts.now))
-    return before != now or bool(facts.broken_links)
+    leaders_before = {(one.node_id, one.leader) for one in facts.before.statuses}
+    leaders_now = {(one.node_id, one.leader) for one in facts.now.statuses}
+    return leaders_before != leaders_now or bool(facts.broken_links)
 
 
 def _due(session: Session, observed: Observation, report: Report, done: list[Fix], stopped: list[str]) -> Iterator[Fix]:
     """Yield the fixes that may run now, the worst finding first. Add to `stopped` why the other fixes may not run."""
     candidates: dict[Command, Diagnosis] = {}
+    tried = {fix.command for fix in done}
     for one in report.found:
         automatic = [command for command in one.advice.commands if command.is_automatic]
-        tried = [fix for fix in done if fix.command in automatic]
-        if failed := next((fix for fix in tried if fix.error is not None), None):
-            stopped.append(f"the fix for {_named(one)} failed: {failed.error}")
-        elif automatic and len(tried) == len(automatic):
-            stopped.append(f"the fix for {_named(one)} ran, but the problem is still there")
-        else:
-            candidates |= {
-                command: one for command in automatic if command not in {*candidates, *(fix.command for fix in tried)}
-            }
+        if why := _why_given_up(one, automatic, done):
+            stopped.append(why)
+            continue
+        for command in automatic:
+            if command not in tried:
+                candidates.setdefault(command, one)
     if candidates and (observed.leader is None or not observed.quorum.reached):
         stopped.append("the cluster has no quorum, and restoring it is never automatic")
-    elif not stopped:
-        for command, one in candidates.items():
-            if why := _why_no_rebuild(session, observed, command):
-                stopped.append(why)
-            else:
-                yield Fix(rule=one.rule, node=one.node, evidence=one.evidence, command=command)
+    if stopped:
+        return
+    for command, one in candidates.items():
+        if why := _why_no_rebuild(session, observed, command):
+            stopped.append(why)
+        else:
+            yield Fix(rule=one.rule, node=one.node, evidence=one.evidence, command=command)
+
+
+def _why_given_up(finding: Diagnosis, automatic: list[Command], done: list[Fix]) -> str:
+    """Return why no more of a finding's `automatic` commands are tried, or "" if they may be."""
+    tried = [fix for fix in done if fix.command in automatic]
+    for fix in tried:
+        if fix.error is not None:
+            return f"the fix for {_named(finding)} failed: {fix.error}"
+    if automatic and len(tried) == len(automatic):
+        return f"the fix for {_named(finding)} ran, but the problem is still there"
+    return ""
 
 
 def _why_no_rebuild(session: Session, observed: Observation, command: Command) -> str:
@@ -149,23 +179,32 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command) -
 
     The text is empty if the command may run, or if the command rebuilds no node.
     """
-    node = command.arguments[0] if command.path == "rejoin-node" and not command.takes_over_run else None
+    if command.path != "rejoin-node" or command.takes_over_run:
+        return ""
+    node = command.arguments[0]
     if not isinstance(node, int):
         return ""
     if _needs_operator(session, observed, node):
         return f"the driver of node {node} cannot work without an operator"
     if not has_quorum_without(observed, node):
         return f"node {node} is not rebuilt, because the other voters are too few to accept writes meanwhile"
-    own = observed.status(node)
-    if own and not (own.kv and own.kv.file_bytes) and any(blames_difference(alarm.detail) for alarm in own.alarms):
-        # A node of 0.4.0 reports different bytes in an application's snapshot as damage. The store
-        # on disk is no application, and its digest may take minutes.
+    if _may_be_false_damage(observed, node):
         reply = session.client.digests([node], None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))[node]
         if isinstance(reply, CtlError):
             return f"it is unknown whether the difference on node {node} is damage: {reply.message}"
         if hashes_own_snapshot(reply.program):
             return f"node {node} is not rebuilt: {ENCODING_CAUSE}; upgrade raft_engine on it, and it serves again"
     return why_too_soon(session, observed, node)
+
+
+def _may_be_false_damage(observed: Observation, node: int) -> bool:
+    """Return whether a node may report different bytes in an application's snapshot as damage, as 0.4.0 does."""
+    status = observed.status(node)
+    if status is None:
+        return False
+    if status.kv and status.kv.file_bytes:  # the store on disk is no application, and its digest may take minutes
+        return False
+    return any(blames_difference(alarm.detail) for alarm in status.alarms)
 
 
 def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
@@ -189,7 +228,8 @@ def _carry_out(session: Session, fix: Fix) -> None:
     reason = "; ".join(filter(None, (session.flags.reason, f"doctor --fix: {finding}")))[:_REASON_MAX]
     nested, error = session.run_nested(fix.command, session.flags.but(reason=printable(reason), is_fix=True))
     session.output.acted |= nested.output.acted
-    fix.exit_code, fix.run = int(nested.exit_code if error is None else error.exit_code), nested.changes.run or None
+    fix.exit_code = int(nested.exit_code if error is None else error.exit_code)
+    fix.run = nested.changes.run or None
     if error is not None:
         if error.exit_code is ExitCode.INTERRUPTED:
             raise error
@@ -212,11 +252,12 @@ def healing_view(session: Session, healing: Healing) -> list[Part]:
         lines.append(Labelled(label, Advice(fix.command)))
     lines += [printable(f"Stopped: {why}.") for why in healing.stopped]
     planned = {fix.command for fix in healing.fixes if fix.exit_code is None}
-    left = [
-        one for one in healing.report.found if one.severity is not Severity.INFO and not planned & {*one.advice.commands}
-    ]
+    problems = [one for one in healing.report.found if one.severity is not Severity.INFO]
+    left = [one for one in problems if planned.isdisjoint(one.advice.commands)]
     if left:
         lines.append(printable(f"Left for you: {', '.join(dict.fromkeys(map(_named, left)))}."))
     elif not healing.fixes and exit_code(healing.facts, healing.report) is ExitCode.DONE:
         lines.append("Nothing needs a fix.")
-    return [*lines, *(["Nothing was done: --dry-run."] if session.flags.dry_run else [])]
+    if session.flags.dry_run:
+        lines.append("Nothing was done: --dry-run.")
+    return lines
