@@ -117,12 +117,8 @@ def save(
         raise usage("cannot write a backup to a terminal (- means standard output)", "name a file or a directory")
     place = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
     for flag, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
-        if value is not None and (place is None or not place.is_directory):
-            raise usage(
-                f"{flag} needs a directory, but {'- is a pipe' if is_stdout else f'{target} is not one'}", _ONLY_FOR_FILES
-            )
-        if value is not None and skip_damaged:
-            raise usage(f"{flag} deletes backups, so it cannot be combined with --skip-damaged")
+        if value is not None:
+            _check_may_delete(flag, target, place, skip_damaged=skip_damaged)
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
         raise usage(f"--forget {forget}: not a cluster id", "give at least the first 8 hex digits of the id")
     saver = kind.saver(session, node=node, stale=stale, skip_damaged=skip_damaged)
@@ -137,6 +133,16 @@ def save(
         _save_to_pipe(session, kind, saver)
     else:
         _save_to_file(session, kind, saver, place, plan)
+
+
+def _check_may_delete(flag: str, typed: str, place: Target | None, *, skip_damaged: bool) -> None:
+    """Refuse an option that deletes older backups, unless a complete backup is saved into a directory."""
+    if place is None:
+        raise usage(f"{flag} needs a directory, but - is a pipe", _ONLY_FOR_FILES)
+    if not place.is_directory:
+        raise usage(f"{flag} needs a directory, but {typed} is not one", _ONLY_FOR_FILES)
+    if skip_damaged:
+        raise usage(f"{flag} deletes backups, so it cannot be combined with --skip-damaged")
 
 
 def _kept_for_s(text: str) -> float:
@@ -203,11 +209,13 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
         f"node {saved.node}: {saved.summary.text}",
         f"{printable(str(saved.path))}: verified, sha256 {saved.summary.sha256}",
         *(f"deleted: {printable(str(path))}" for path in saved.removed),
-        *(
-            f"also kept: {counted(count, 'backup')} of an earlier cluster {cluster_id[:8]} (--forget {cluster_id[:8]} deletes them)"
-            for cluster_id, count in (saved.others.items() if plan.keep.is_limited else ())
-        ),
     ]
+    if plan.keep.is_limited:
+        for cluster_id, count in saved.others.items():
+            short = cluster_id[:8]
+            view.append(
+                f"also kept: {counted(count, 'backup')} of an earlier cluster {short} (--forget {short} deletes them)"
+            )
     session.output.show(kind.document, saved.data, view, names=[saved.path])
 
 
@@ -260,7 +268,7 @@ def list_keys(
 ) -> None:
     """List the keys in a backup. Needs no cluster."""
     wanted = typed_bytes(prefix)
-    collects = session.settings.output is OutputFormat.JSON
+    is_one_document = session.settings.output is OutputFormat.JSON
     items: list[dict[str, Any]] = []
     with opened(file) as (stream, name):
         backup = BackupFile(stream, name)
@@ -274,17 +282,18 @@ def list_keys(
                 return
             if not row.key.startswith(wanted) or row.revision <= after:
                 continue
-            item = {**_item(row), "committed": row.revision <= committed.index}
-            has_unconfirmed |= not item["committed"]
-            if collects:
+            is_committed = row.revision <= committed.index
+            has_unconfirmed |= not is_committed
+            item = {**_item(row), "committed": is_committed}
+            if is_one_document:
                 items.append(item)
                 continue
-            key = printable(_shown(row.key))
-            line = f"{row.revision:12}{' ' if item['committed'] else '?'} {len(row.value):9}  {key}"
+            mark = " " if is_committed else "?"
+            line = f"{row.revision:12}{mark} {len(row.value):9}  {printable(_shown(row.key))}"
             session.output.show_one_of_many("backup-key", item, line, name=_shown(row.key))
     if has_unconfirmed and session.output.for_people:
         session.output.note("? marks a write that may never have been committed")
-    if collects:
+    if is_one_document:
         session.output.show("backup-keys", {"items": items}, [])
 
 

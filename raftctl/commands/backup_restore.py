@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
 from raftctl.actions.backup_file import require_file
-from raftctl.actions.new_cluster import choose_context, plan_restore, upload_backup
+from raftctl.actions.new_cluster import RestorePlan, choose_context, plan_restore, upload_backup
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, HOST, URL, Advice, Command
 from raftctl.commands.etcd_restore import restore_etcd
@@ -49,7 +50,8 @@ def restore(
     restore the backup a second time.
     """
     if session.settings.engine is Engine.ETCD:
-        if (file is not None) == from_survivor:
+        has_file = file is not None
+        if has_file == from_survivor:  # both, or neither
             hint = Advice(
                 Command("backup restore", FILE), "after a lost quorum", Command("backup restore", from_survivor=True)
             )
@@ -86,9 +88,19 @@ def restore(
         start(session, FinishRecovery(params))
         return
     session.pin_context(observed)
-    voters = observed.membership.voters
+    _show_new_cluster(session, plan, observed.membership.voters)
+
+
+def _show_new_cluster(session: Session, plan: RestorePlan, voters: Sequence[int]) -> None:
     state = "was already created from the backup" if plan.has_begun else "was created from the backup"
-    message = f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"
-    data = {"cluster": plan.cluster, "cluster_id": plan.cluster_id, "voters": voters, "restored_earlier": plan.has_begun}
-    view: list[Part] = [message, *([Advice("to add more nodes", Command("member add", HOST))] if len(voters) == 1 else [])]
-    session.output.show("new-cluster", data | {"changed": not plan.has_begun}, view, names=[plan.cluster_id])
+    view: list[Part] = [f"cluster {printable(plan.cluster)} ({plan.cluster_id[:8]}) of {node_list(voters)} {state}"]
+    if len(voters) == 1:
+        view.append(Advice("to add more nodes", Command("member add", HOST)))
+    data = {
+        "cluster": plan.cluster,
+        "cluster_id": plan.cluster_id,
+        "voters": voters,
+        "restored_earlier": plan.has_begun,
+        "changed": not plan.has_begun,
+    }
+    session.output.show("new-cluster", data, view, names=[plan.cluster_id])

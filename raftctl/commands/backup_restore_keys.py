@@ -42,7 +42,8 @@ def restore_keys(
     that a client changes during the restore is skipped and listed (exit code 10). Keys below raftctl/ are
     never restored.
     """
-    if (prefix is not None) + bool(only) + every != 1:
+    selections = [prefix is not None, bool(only), every]
+    if selections.count(True) != 1:
         raise usage("select the keys with exactly one of --prefix, --only and --all")
     _refuse_contradictions(after, missing=missing, delete_newer=delete_newer, deletions=deletions)
     request = Request(
@@ -99,13 +100,18 @@ def _carry_out(session: Session, plan: RestorePlan) -> None:
     skipped = [raced, plan.keys[Fate.KEPT], plan.keys[Fate.UNCONFIRMED]]
     names = [name for keys in skipped for name in keys.names]
     count = sum(keys.count for keys in skipped)
-    data = {**plan.details, "written": writer.written, "deleted": writer.deleted, "skipped": names, "skipped_count": count}
-    data["changed"] = bool(writer.written or writer.deleted)
-    view = [
-        f"restored: {counted(writer.written, 'key')}{f', deleted: {writer.deleted:,}' if writer.deleted else ''}",
-        *([raced.line("skipped (changed by a client in the meantime)")] if raced.count else []),
-        *(plan.remarks if raced.count else plan.steps),
-    ]
+    data = {
+        **plan.details,
+        "written": writer.written,
+        "deleted": writer.deleted,
+        "skipped": names,
+        "skipped_count": count,
+        "changed": bool(writer.written or writer.deleted),
+    }
+    headline = f"restored: {counted(writer.written, 'key')}"
+    if writer.deleted:
+        headline += f", deleted: {writer.deleted:,}"
+    details = [raced.line("skipped (changed by a client in the meantime)"), *plan.remarks] if raced.count else plan.steps
     if count:
         session.exit_code = ExitCode.DEGRADED
-    session.output.show("backup-restored", data, [view[0], *(Labelled("  ", line) for line in view[1:])], names=names)
+    session.output.show("backup-restored", data, [headline, *(Labelled("  ", line) for line in details)], names=names)

@@ -26,6 +26,7 @@ from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.config.endpoint_url import endpoint_url, host_and_port
 from raftctl.config.etcdctl import PORT
+from raftctl.config.file import ContextEntry
 from raftctl.config.known_clusters import recall
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, ExitCode, usage
@@ -48,7 +49,11 @@ _FORGETS_S: Final = 10.0
 def restore_etcd(
     session: Session, file: Path | None, named: Sequence[str], *, driver: str | None, program: Path | None, bump: int
 ) -> None:
-    """Restore from `file`, or from a survivor if there is no file. `named` has the values of --member."""
+    """Restore from `file`, or from a survivor if there is no file. `named` has the values of --member.
+
+    The members are known from the cluster or the context, and only otherwise from the snapshot. `pod` has the
+    options of etcd in this machine's manifest, if there is one.
+    """
     entry = session.settings.context
     if entry is None:
         hint = Advice(
@@ -57,34 +62,17 @@ def restore_etcd(
         raise CtlError("config", "a restore of etcd needs a context to store the members' node numbers", hint=hint)
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
-    client = session.etcd
-    observed = client.observe(full_timeout_for=ALL_NODES)
-    again = poll(_FORGETS_S, every_s=0.5)
-    while snapshot is None and observed.doubt_of_lost_quorum and again():
-        observed = session.unless_cut_short(client.observe(full_timeout_for=ALL_NODES), observed)
-    if not observed.statuses:
-        error = no_answer_error(observed)
-        # With this error, raftctl could not observe the restored cluster either.
-        if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:
-            raise error
-        if snapshot is None:
-            error = CtlError(error.code, f"there is no survivor to restore from: {error.message}", hint=FROM_A_DATABASE)
-            raise naming_unfinished(error, unfinished_runs(session.settings.context_name or "", ""))
-    numbers = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
-    listed = client.listed_members()
-    numbering = Numbering(numbers | {member.name: number for number, member in listed.items()}, lambda _new: None)
-    seen = _remembered(session) | listed if observed.went_back_from or not listed else listed
-    pod = manifest.options if (manifest := own_manifest(manifest_of(session))) is not None else {}
-    known = seen or _numbered(numbering, _completed(session, snapshot.members if snapshot else [], pod))
-    known = {number: member for number, member in known.items() if member.name and member.peer_urls and member.client_urls}
-    members = _numbered(numbering, [_member(text, known, -at) for at, text in enumerate(named, start=1)])
-    own_urls = [url for member in members.values() if member.id < 0 for url in member.peer_urls]
-    own_urls += (
-        pod["initial-advertise-peer-urls"].split(",") if "initial-advertise-peer-urls" in pod else session.settings.endpoints
-    )
-    members = members or {number: member for number, member in known.items() if not member.is_learner}
-    members = {number: _as_in_pod(member, pod) for number, member in members.items()}
-    _check_members([*members.values()])
+    observed = _observe(session, needs_survivor=snapshot is None)
+    listed = session.etcd.listed_members()
+    numbering = _numbering(entry, listed)
+    seen = listed
+    if observed.went_back_from or not listed:
+        seen = _remembered(session) | listed
+    manifest = own_manifest(manifest_of(session))
+    pod = {} if manifest is None else manifest.options
+    known = _only_complete(seen or _numbered(numbering, _members_of_snapshot(session, snapshot, pod)))
+    typed = _numbered(numbering, [_member(text, known, new_id=-at) for at, text in enumerate(named, start=1)])
+    members = _members_to_restore(typed, known, pod)
     params = EtcdRestoreParams(
         file=snapshot,
         members=members,
@@ -93,30 +81,94 @@ def restore_etcd(
         etcdutl=etcdutl,
         bump=bump,
         timeout_s=session.timeout_s,
-        before={number: known[number] for number, member in members.items() if known.get(number, member) != member},
-        own_urls=None if seen else own_urls,
+        before=_before_move(members, known),
+        own_urls=None if seen else _own_urls(session, typed.values(), pod),
         quota_bytes=_quota(session, observed, pod),
     )
     session.seen = observed
     start(session, EtcdRestore(params))
 
 
+def _observe(session: Session, *, needs_survivor: bool) -> Observation:
+    """Poll the members. A restore from a file can go on although none answers.
+
+    Raises:
+        CtlError: The members refuse raftctl, or a survivor is needed and none answers.
+    """
+    observed = session.etcd.observe(full_timeout_for=ALL_NODES)
+    again = poll(_FORGETS_S, every_s=0.5)
+    while needs_survivor and observed.doubt_of_lost_quorum and again():
+        observed = session.unless_cut_short(session.etcd.observe(full_timeout_for=ALL_NODES), observed)
+    if observed.statuses:
+        return observed
+    error = no_answer_error(observed)
+    # With this error, raftctl could not observe the restored cluster either.
+    if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:
+        raise error
+    if needs_survivor:
+        error = CtlError(error.code, f"there is no survivor to restore from: {error.message}", hint=FROM_A_DATABASE)
+        raise naming_unfinished(error, unfinished_runs(session.settings.context_name or "", ""))
+    return observed
+
+
+def _numbering(entry: ContextEntry, listed: Mapping[int, Member]) -> Numbering:
+    """Return a numbering that continues those of the context and the cluster, and saves no new number."""
+    of_context = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
+    of_cluster = {member.name: number for number, member in listed.items()}
+    return Numbering(of_context | of_cluster, keep=lambda _new: None)
+
+
+def _only_complete(members: Mapping[int, Member]) -> dict[int, Member]:
+    return {number: member for number, member in members.items() if member.name and member.peer_urls and member.client_urls}
+
+
+def _members_to_restore(
+    typed: Mapping[int, Member], known: Mapping[int, Member], pod: Mapping[str, str]
+) -> dict[int, Member]:
+    """Return the members of --member, or else the known voters."""
+    chosen = typed or {number: member for number, member in known.items() if not member.is_learner}
+    members = {number: _as_in_pod(member, pod) for number, member in chosen.items()}
+    _check_members([*members.values()])
+    return members
+
+
+def _before_move(members: Mapping[int, Member], known: Mapping[int, Member]) -> dict[int, Member]:
+    """Return each member that the restore changes, as it is known now."""
+    return {number: known[number] for number, member in members.items() if number in known and known[number] != member}
+
+
+def _own_urls(session: Session, typed: Iterable[Member], pod: Mapping[str, str]) -> list[str]:
+    """Return the URLs that belong to this cluster according to the command line, and the manifest or the context."""
+    urls = [url for member in typed if _has_typed_urls(member) for url in member.peer_urls]
+    if "initial-advertise-peer-urls" in pod:
+        return [*urls, *pod["initial-advertise-peer-urls"].split(",")]
+    return [*urls, *session.settings.endpoints]
+
+
+def _has_typed_urls(member: Member) -> bool:
+    """Return whether a member was given as NAME=PEER-URL,CLIENT-URL. Such a member gets a negative id."""
+    return member.id < 0
+
+
 def _as_in_pod(member: Member, pod: Mapping[str, str]) -> Member:
     """Return this machine's member with the peer URLs from its manifest. etcdutl's defaults register a
     different peer URL.
     """
-    is_own = member.name == pod.get("name") and not {*member.client_urls}.isdisjoint(
-        pod.get("advertise-client-urls", "").split(",")
-    )
-    urls = pod.get("initial-advertise-peer-urls") if is_own and member.id >= 0 else None
-    return msgspec.structs.replace(member, peer_urls=tuple(urls.split(","))) if urls else member
+    client_urls = pod.get("advertise-client-urls", "").split(",")
+    peer_urls = pod.get("initial-advertise-peer-urls")
+    is_own = member.name == pod.get("name") and any(url in client_urls for url in member.client_urls)
+    if not is_own or not peer_urls or _has_typed_urls(member):
+        return member
+    return msgspec.structs.replace(member, peer_urls=tuple(peer_urls.split(",")))
 
 
 def _quota(session: Session, observed: Observation, pod: Mapping[str, str]) -> int:
     """Return the smallest quota that the members or the manifest name, or 0 if no quota is known."""
     found = ask_each(session.etcd.metrics, [status.node_id for status in observed.statuses]).values()
     quotas = [one.quota_bytes for one in found if isinstance(one, Metrics)]
-    quotas += [int(pod["quota-backend-bytes"])] if pod.get("quota-backend-bytes", "").isdecimal() else []
+    of_manifest = pod.get("quota-backend-bytes", "")
+    if of_manifest.isdecimal():
+        quotas.append(int(of_manifest))
     return min(filter(None, quotas), default=0)
 
 
@@ -159,27 +211,33 @@ def _remembered(session: Session) -> dict[int, Member]:
     return {node: Member(node, settings.node(node).member or "", peers, urls[node]) for node, peers in known.peers.items()}
 
 
-def _completed(session: Session, members: Sequence[Member], pod: Mapping[str, str]) -> Iterator[Member]:
+def _members_of_snapshot(session: Session, snapshot: SnapshotFile | None, pod: Mapping[str, str]) -> Iterator[Member]:
     """Yield the members of a snapshot, with missing names and client URLs filled in.
 
     etcd 3.5 keeps no client URLs and only some names in a snapshot. A missing client URL is built from the
     peer's host and the context's port. A missing name comes from the manifest, or is the host.
     """
+    if snapshot is None:
+        return
     endpoint = session.settings.endpoints[0]
-    port = (host_and_port(endpoint) or ("", PORT))[1]
-    for member in members:
-        for peer_url in member.peer_urls[:1]:
-            host = peer_url.partition("://")[2].rpartition(":")[0]
-            own = pod.get("name") if pod.get("initial-advertise-peer-urls") == peer_url else None
-            client_urls = member.client_urls or (f"{endpoint.partition(':')[0]}://{host}:{port}",)
-            yield Member(member.id, own or member.name or host, member.peer_urls, client_urls, member.is_learner)
+    scheme = endpoint.partition(":")[0]
+    _host, port = host_and_port(endpoint) or ("", PORT)
+    for member in snapshot.members:
+        if not member.peer_urls:
+            continue
+        peer_url = member.peer_urls[0]
+        host = peer_url.partition("://")[2].rpartition(":")[0]
+        name_in_pod = pod.get("name") if pod.get("initial-advertise-peer-urls") == peer_url else None
+        name = name_in_pod or member.name or host
+        client_urls = member.client_urls or (f"{scheme}://{host}:{port}",)
+        yield Member(member.id, name, member.peer_urls, client_urls, member.is_learner)
 
 
 def _numbered(numbering: Numbering, members: Iterable[Member]) -> dict[int, Member]:
+    """Return the members by their node numbers, in ascending order."""
     by_id = {member.id: member for member in members}
-    return {
-        number: by_id[member] for member, number in sorted(numbering.of(by_id.values()).items(), key=lambda pair: pair[1])
-    }
+    by_number = {number: by_id[member_id] for member_id, number in numbering.of(by_id.values()).items()}
+    return {number: by_number[number] for number in sorted(by_number)}
 
 
 def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
