@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.token_lines import TokenLine
@@ -65,7 +65,9 @@ def ca(
     Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs,
     never on a node.
     """
-    folder = folder_at(session, directory, may_be_absent=bool(domain), new="" if renew or drop_earlier else domain or "")
+    creates_cluster = not (renew or drop_earlier)
+    new_cluster = domain if domain and creates_cluster else ""
+    folder = folder_at(session, directory, may_be_absent=bool(domain), new=new_cluster)
     if drop_earlier:
         _drop_earlier(session, folder)
     else:
@@ -105,32 +107,41 @@ def node(
     typed = list(map(_parse_node, nodes))
     folder = folder_at(session, directory)
     with folder.together():
-        machines = machines_of(folder) if renew and (folder.machines or context_of(folder)) else {}
-        before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
+        moves_machines = renew and (folder.machines or context_of(folder))
+        machines = machines_of(folder) if moves_machines else {}
+        hosts_before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
         made = _issue(folder, [wanted_node(node_id, [*own, *shared], days) for node_id, own in typed], renew=renew)
-        moved = {
-            node_id: machines[node_id]._replace(host=machine_host(own[0], "HOST"))
-            for node_id, own in typed
-            if own and node_id in machines and machines[node_id].place[0] not in (*own, *shared)
-        }
-        settings = {one.node_id: folder.move_machine(one) for one in moved.values() if one.raft_port}
+        moved = _moved(machines, typed, shared)
+        # The raft port is known only if the machine's directory is here.
+        settings_files = {one.node_id: folder.move_machine(one) for one in moved.values() if one.raft_port}
     _show_made(session, made)
-    for (node_id, _own), new in zip(typed, made, strict=True):
+    for (node_id, own), new in zip(typed, made, strict=True):
+        lost = [name for name in hosts_before.get(node_id, ()) if name not in new.about.names]
         if node_id in moved:
-            _tell_of_move(session, folder, moved[node_id], settings.get(node_id))
-        elif lost := [name for name in before.get(node_id, ()) if name not in new.about.names]:
-            both = Command("cert node", f"{node_id}={','.join([*lost, *_own, *shared])}", renew=True)
+            _tell_of_move(session, folder, moved[node_id], settings_files.get(node_id))
+        elif lost:
+            with_all_names = Command("cert node", f"{node_id}={','.join([*lost, *own, *shared])}", renew=True)
             session.output.warn(
                 f"the certificate of node {node_id} no longer has the name {listed(lost)}; to keep that name",
-                folder.command(both),
+                folder.command(with_all_names),
             )
-    if not renew:
+    if renew:
+        _tell_of_nodes(session, folder, len(made) - len(moved))
+    else:
         session.output.note(
             "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "
             "On Kubernetes, put them into the nodes' secret instead."
         )
-    else:
-        _tell_of_nodes(session, folder, len(made) - len(moved))
+
+
+def _moved(machines: Mapping[int, Machine], typed: Sequence[tuple[int, list[str]]], shared: list[str]) -> dict[int, Machine]:
+    """Return the machines whose present host was not typed again, each at the first host that was typed for it."""
+    moved = {}
+    for node_id, own in typed:
+        machine = machines.get(node_id)
+        if own and machine is not None and machine.place[0] not in (*own, *shared):
+            moved[node_id] = machine._replace(host=machine_host(own[0], "HOST"))
+    return moved
 
 
 def _tell_of_nodes(session: Session, folder: CertificateFolder, renewed: int) -> None:
@@ -182,7 +193,9 @@ def client(
 
 
 def _role_of(folder: CertificateFolder, stem: str) -> str:
-    return next((line.role for line in folder.lines_of(stem)), "") if folder.certificate(stem).exists() else ""
+    """Return the role of an existing certificate, or "" if it has none."""
+    lines = folder.lines_of(stem) if folder.certificate(stem).exists() else []
+    return lines[0].role if lines else ""
 
 
 @timeout_means(None)
@@ -200,54 +213,86 @@ def renew(
     folder = folder_at(session, directory)
     nodes = [f"node-{node_id}" for node_id in folder.node_ids()]
     clients = [file.stem for file in folder.files() if file.stem.startswith("client-")]
-    stems = [] if names else [*nodes, *filter(folder.lines_of, clients)]
-    for name in names or ():
-        stem = next((stem for stem in (*nodes, *clients) if owner_name(name) in {stem, stem.partition("-")[2]}), None)
-        if stem is None:
-            hint = folder.renewing("ca") if name == "ca" else Advice("see", folder.command(Command("cert show")))
-            raise CtlError("not_found_here", f"{folder.path} has no node or client {printable(name)}", hint=hint)
-        if folder.is_revoked(stem):
-            again = folder.command(Command("cert client", stem.removeprefix("client-"), role=Placeholder("ROLE")))
-            raise CtlError("refused", f"{stem} was revoked; nothing was written", hint=Advice("to give access again", again))
-        stems.append(stem)
+    if names:
+        stems = [_stem_to_renew(folder, name, [*nodes, *clients]) for name in names]
+    else:
+        admitted = [stem for stem in clients if folder.lines_of(stem)]
+        stems = [*nodes, *admitted]
     if not stems:
         message = f"there are no certificates to renew in {folder.path}"
         raise CtlError("not_found_here", message, hint="pass the certificate directory with --dir")
     _issue_all(session, folder, [Wanted(stem, (), days) for stem in dict.fromkeys(stems)], renew=True)
 
 
+def _stem_to_renew(folder: CertificateFolder, name: str, stems: Sequence[str]) -> str:
+    """Return the stem that a name means. `client-alice` may be typed as `alice`, and `node-2` as `2`.
+
+    Raises:
+        CtlError: There is no such certificate, or it was revoked.
+    """
+    stem = next((stem for stem in stems if owner_name(name) in {stem, stem.partition("-")[2]}), None)
+    if stem is None:
+        hint = folder.renewing("ca") if name == "ca" else Advice("see", folder.command(Command("cert show")))
+        raise CtlError("not_found_here", f"{folder.path} has no node or client {printable(name)}", hint=hint)
+    if folder.is_revoked(stem):
+        again = folder.command(Command("cert client", stem.removeprefix("client-"), role=Placeholder("ROLE")))
+        raise CtlError("refused", f"{stem} was revoked; nothing was written", hint=Advice("to give access again", again))
+    return stem
+
+
+class _Earlier(NamedTuple):
+    """The certificate that a new one replaces. `admitted` has those of its names that the tokens file lists."""
+
+    exists: bool = False
+    is_revoked: bool = False
+    admitted: Sequence[str] = ()
+
+
+def _earlier(folder: CertificateFolder, stem: str) -> _Earlier:
+    if not folder.certificate(stem).exists():
+        return _Earlier()
+    return _Earlier(exists=True, is_revoked=folder.is_revoked(stem), admitted=[line.host for line in folder.lines_of(stem)])
+
+
 def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> None:
     """Issue certificates. Say what happens to the earlier certificates, and where the new files must be copied."""
     with folder.together():
-        present = [one.stem for one in wanted if folder.certificate(one.stem).exists()]
-        revoked = [stem for stem in present if folder.is_revoked(stem)]
-        before = {stem: [line.host for line in folder.lines_of(stem)] for stem in present}
-        tokens = set(folder.tokens())
-        made = _issue(folder, wanted, renew=renew or bool(revoked and revoked == present))
+        earlier = {one.stem: _earlier(folder, one.stem) for one in wanted}
+        replaced = [one for one in earlier.values() if one.exists]
+        replaces_only_revoked = bool(replaced) and all(one.is_revoked for one in replaced)
+        tokens_before = set(folder.tokens())
+        made = _issue(folder, wanted, renew=renew or replaces_only_revoked)
     _show_made(session, made)
     if session.flags.dry_run:
         return
     clients = [(one, new) for one, new in zip(wanted, made, strict=True) if not one.is_node]
     for one, new in clients:
-        name, (owner, credential) = one.stem.removeprefix("client-"), new.about.hosts
-        if one.stem in revoked:
-            session.output.note(f"The revoked certificate of {name} stays invalid.")
-        elif one.role and one.stem in present and not before[one.stem]:
-            session.output.note(f"The earlier certificate of {name} does not get the role, so {name} needs the new one.")
-        if one.role and owner in before.get(one.stem, ()):
-            session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
-        elif {owner, credential} & {*before.get(one.stem, ())}:
-            session.output.note(f"The earlier certificate of {name} stays valid until it expires or {name} is revoked.")
-        elif one.role:
-            tell_of_others(session, folder, name, TokenLine(one.role, name, host=credential).id)
-        elif one.has_new_id or one.stem in revoked or one.stem not in present:
-            again = folder.command(Command("cert client", name, renew=True, role=Placeholder("ROLE")))
-            tell(session, f"To give {name} a role, issue the certificate again:", again)
-            session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{credential}")
-    if set(folder.tokens()) != tokens:
+        _tell_of_access(session, folder, one, new, earlier[one.stem])
+    if set(folder.tokens()) != tokens_before:
         tell_of_tokens(session, folder)
     _tell_of_nodes(session, folder, len(made) - len(clients))
     tell_how_to_hand_over(session, folder, [new.certificate for _one, new in clients])
+
+
+def _tell_of_access(session: Session, folder: CertificateFolder, wanted: Wanted, new: Made, earlier: _Earlier) -> None:
+    """Say which certificates of a client the nodes admit from now on."""
+    name = wanted.stem.removeprefix("client-")
+    if earlier.is_revoked:
+        session.output.note(f"The revoked certificate of {name} stays invalid.")
+    elif wanted.role and earlier.exists and not earlier.admitted:
+        session.output.note(f"The earlier certificate of {name} does not get the role, so {name} needs the new one.")
+
+    owner, credential = new.about.hosts
+    if wanted.role and owner in earlier.admitted:
+        session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
+    elif owner in earlier.admitted or credential in earlier.admitted:
+        session.output.note(f"The earlier certificate of {name} stays valid until it expires or {name} is revoked.")
+    elif wanted.role:
+        tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=credential).id)
+    elif wanted.has_new_id or earlier.is_revoked or not earlier.exists:
+        again = folder.command(Command("cert client", name, renew=True, role=Placeholder("ROLE")))
+        tell(session, f"To give {name} a role, issue the certificate again:", again)
+        session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{credential}")
 
 
 @timeout_means(None)
@@ -267,17 +312,25 @@ def show(
     if file is not None and _is_address(file):
         _show_node(session, file, path_of(str(directory or FOLDER), "--dir", code="usage") / "ca.crt")
         return
-    files = (folder := folder_at(session, directory)).files() if file is None else [path_of(file, "FILE", code="usage")]
-    if not files:
-        hint = folder.command(Command("cert ca", domain=NAME))
-        raise CtlError("not_found_here", f"there are no certificates in {folder.path}", hint=hint)
+    files = _certificate_files(folder_at(session, directory)) if file is None else [path_of(file, "FILE", code="usage")]
     found = [(str(path), about) for path in files for about in certificates_in(path)]
     _show(session, found, details=file is not None)
 
 
+def _certificate_files(folder: CertificateFolder) -> list[Path]:
+    files = folder.files()
+    if not files:
+        hint = folder.command(Command("cert ca", domain=NAME))
+        raise CtlError("not_found_here", f"there are no certificates in {folder.path}", hint=hint)
+    return files
+
+
 def _is_address(text: str) -> bool:
     """Return whether the text is a URL or a host, and not a file."""
-    return "://" in text or not ({*text} & {*"/~$"} or Path(text).suffix.lower() in _FILE_ENDINGS or Path(text).exists())
+    if "://" in text:
+        return True
+    looks_like_file = any(mark in text for mark in "/~$") or Path(text).suffix.lower() in _FILE_ENDINGS
+    return not looks_like_file and not Path(text).exists()
 
 
 def _show_node(session: Session, text: str, authority: Path) -> None:
@@ -287,7 +340,8 @@ def _show_node(session: Session, text: str, authority: Path) -> None:
     trusted = settings.cacert or (authority if authority.exists() else None)
     about, distrust = inspect(url, Tls(trusted, settings.cert, settings.key), settings.request_timeout_s)
     data = {"url": url, **_data(about), "trusted": distrust is None, "distrust": distrust}
-    lines = [*_details(about), f"trusted:     {'yes' if distrust is None else f'no: {distrust}'}"]
+    verdict = "yes" if distrust is None else f"no: {distrust}"
+    lines = [*_details(about), f"trusted:     {verdict}"]
     session.output.show_items("certificates", [data], lines, names=[url])
 
 
@@ -312,7 +366,7 @@ def _show(session: Session, found: Sequence[tuple[str, Certificate]], *, details
     items = [{"file": file, **_data(about)} for file, about in found]
     view: Sequence[Table | str] = [_table(found, wide=session.output.wide)]
     if details:
-        view = [line for _file, about in found for line in ("", *_details(about))][1:]
+        view = [line for _file, about in found for line in ("", *_details(about))][1:]  # with empty lines between
     session.output.show_items("certificates", items, view, names=[file for file, _about in found])
 
 
@@ -325,23 +379,22 @@ def _details(about: Certificate) -> list[str]:
         "valid": f"from {utc(about.not_before)}, {_validity(about)}",
         "fingerprint": about.fingerprint,
     }
-    return [f"{f'{name}:':<13}{printable(text)}" for name, text in fields.items()]
+    return [f"{name}:".ljust(13) + printable(text) for name, text in fields.items()]
 
 
 def _table(found: Sequence[tuple[str, Certificate]], *, wide: bool) -> Table:
     columns = [Column("FILE"), Column("NAMES"), Column("FOR", spare=1), Column("ISSUER", spare=2), Column("VALID")]
-    rows: list[list[Cell | str]] = [
-        [
-            file,
-            ", ".join(about.names),
-            ", ".join(_uses(about)),
-            about.issuer,
-            Cell(_validity(about), Tone.PLAIN if about.not_before <= time.time() <= about.not_after else Tone.BAD),
-            *([about.fingerprint] if wide else []),
-        ]
-        for file, about in found
-    ]
-    return Table([*columns, Column("FINGERPRINT")] if wide else columns, rows)
+    if wide:
+        columns.append(Column("FINGERPRINT"))
+    rows = []
+    for file, about in found:
+        is_valid = about.not_before <= time.time() <= about.not_after
+        validity = Cell(_validity(about), Tone.PLAIN if is_valid else Tone.BAD)
+        row: list[Cell | str] = [file, ", ".join(about.names), ", ".join(_uses(about)), about.issuer, validity]
+        if wide:
+            row.append(about.fingerprint)
+        rows.append(row)
+    return Table(columns, rows)
 
 
 def _validity(about: Certificate) -> str:
@@ -372,7 +425,9 @@ def _data(about: Certificate) -> dict[str, object]:
 def _parse_node(text: str) -> tuple[int, list[str]]:
     """Return the id and the hosts in `1=10.0.0.1,n1.example.com`."""
     node_id, equals, hosts = text.partition("=")
-    if not 0 < (number := id_in(node_id) or 0) < 2**63 or (equals and not hosts.strip(", ")):
+    number = id_in(node_id)
+    lacks_hosts = equals and not hosts.strip(", ")
+    if number is None or number >= 2**63 or lacks_hosts:
         raise usage(f"{text!r} is not a valid node", "write the node's id and the address of its machine, as in 1=10.0.0.1")
     return number, [_host(part) for part in hosts.split(",") if part.strip()]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -130,11 +131,15 @@ def add(
     if flags.dry_run:
         session.output.show("plan", {"add": name}, [f"would add the context {name}", *stored], names=[name])
         return
-    view: list[str] = [f"added: {name}{' (current)' if current else ''}", *stored]
-    data = {"name": name, "current": current, "endpoints": list(entry.endpoints)}
-    if from_kubeadm:
+    _show_added(session, name, entry, stored, is_current=current)
+
+
+def _show_added(session: Session, name: str, entry: ContextEntry, stored: Sequence[str], *, is_current: bool) -> None:
+    view = [f"added: {name} (current)" if is_current else f"added: {name}", *stored]
+    data = {"name": name, "current": is_current, "endpoints": list(entry.endpoints)}
+    if entry.manifest is not None:
         try:
-            data["data_dir"] = directories_of(read_manifest(path))[0]
+            data["data_dir"] = directories_of(read_manifest(Path(entry.manifest)))[0]
             view.append(printable(f"the member on this machine keeps its data in {data['data_dir']}"))
         except CtlError as error:
             session.output.warn(error.message, error.hint.under("to rebuild or restore members"))
@@ -235,11 +240,14 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     found = session.ports_of_bare_hosts()
     flags = session.flags
     is_plain = settings.endpoints[0].startswith("http:")
-    is_kept = is_plain or flags.cacert or flags.cert  # otherwise only the full URL records that the endpoint uses https
-    return tuple(
-        url if url not in found else settings.bare_hosts[url] if len(found[url]) > 1 and is_kept else found[url][0]
-        for url in settings.endpoints
-    )
+    # Otherwise only the full URL records that the endpoint uses https.
+    may_stay_bare = is_plain or flags.cacert or flags.cert
+    stored = []
+    for url in settings.endpoints:
+        candidates = found.get(url, [url])
+        is_port_unknown = len(candidates) > 1
+        stored.append(settings.bare_hosts[url] if is_port_unknown and may_stay_bare else candidates[0])
+    return tuple(stored)
 
 
 _DRIVER_HINTS: Final = {
@@ -257,7 +265,8 @@ _DRIVER_HINTS: Final = {
 
 def _parse_driver(text: str, engine: Engine) -> tuple[int | None, str]:
     node_id, equals, word = text.rpartition("=")
-    if ((node := id_in(node_id)) is None and equals) or word not in {"http", "ssh", "local", "manual"}:
+    node = id_in(node_id)
+    if (equals and node is None) or word not in {"http", "ssh", "local", "manual"}:
         raise usage(f"--driver {text}: not a valid driver", _DRIVER_HINTS[engine])
     return node, word
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from raftctl.advice import NAME, URL, Advice, Command
 from raftctl.checks.recovery_advice import no_leader
+from raftctl.cluster.observation import Observation
 from raftctl.commands.context import absolute_file
 from raftctl.config.editing import change_context
 from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.settings import Flags
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
 from raftctl.text import listed
@@ -40,26 +43,44 @@ def refresh(session: Session) -> None:
     if observed.leader is None:
         message, hint = no_leader(observed)
         raise CtlError("no_leader", f"{message}, so the current members are unknown", hint=hint)
-    members = sorted(observed.membership.nodes.items())
-    named = session.settings.endpoints
-    reached = {node.node_id: node.management for node in observed.nodes if node.status and node.management in named}
-    urls = tuple({reached.get(node) or endpoint_url(address.management, f"node {node}"): None for node, address in members})
+    urls = _urls_of_members(observed, session.settings.endpoints)
+    files = _typed_files(session.flags)
     added = [url for url in urls if url not in entry.endpoints]
     removed = [url for url in entry.endpoints if url not in urls]
-    parts = [f"added {listed(added)}"] if added else []
-    parts += [f"removed {listed(removed)}"] if removed else []
-    given = {name: getattr(session.flags, name) for name in _FILES}
-    files = {name: absolute_file(path, f"--{name.replace('_', '-')}") for name, path in given.items() if path is not None}
-    parts += [f"{name.replace('_', '-')} is {path}" for name, path in files.items() if getattr(entry, name) != path]
-    data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed, "changed": bool(parts)}
-    what = "; ".join(parts) or "its endpoints already match the members"
-    if parts:
-        change_context(
-            name, lambda now: msgspec.structs.replace(now, endpoints=urls, **files), dry_run=session.flags.dry_run
-        )
-    if session.flags.dry_run:
+    new_files = {setting: path for setting, path in files.items() if getattr(entry, setting) != path}
+    changed = bool(added or removed or new_files)
+    dry_run = session.flags.dry_run
+    if changed:
+        change_context(name, lambda now: msgspec.structs.replace(now, endpoints=urls, **files), dry_run=dry_run)
+    data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed, "changed": changed}
+    what = _summary(added, removed, new_files)
+    if dry_run:
         session.output.show(
             "plan", data, [f"context {name} would change: {what}", "Nothing was done: --dry-run."], names=[name]
         )
-        return
-    session.output.show("context", data, [f"context {name}: {what}"], names=[name])
+    else:
+        session.output.show("context", data, [f"context {name}: {what}"], names=[name])
+
+
+def _urls_of_members(observed: Observation, endpoints: Sequence[str]) -> tuple[str, ...]:
+    """Return a URL for each member. An endpoint at which a member has answered is preferred to its advertised URL."""
+    reached = {node.node_id: node.management for node in observed.nodes if node.status and node.management in endpoints}
+    members = sorted(observed.membership.nodes.items())
+    urls = [reached.get(node) or endpoint_url(address.management, f"node {node}") for node, address in members]
+    return tuple(dict.fromkeys(urls))
+
+
+def _typed_files(flags: Flags) -> dict[str, str | None]:
+    """Return the absolute path of each credential on the command line, by the name of its setting."""
+    typed = {name: getattr(flags, name) for name in _FILES}
+    return {name: absolute_file(path, f"--{name.replace('_', '-')}") for name, path in typed.items() if path is not None}
+
+
+def _summary(added: Sequence[str], removed: Sequence[str], files: Mapping[str, str | None]) -> str:
+    parts = []
+    if added:
+        parts.append(f"added {listed(added)}")
+    if removed:
+        parts.append(f"removed {listed(removed)}")
+    parts += [f"{name.replace('_', '-')} is {path}" for name, path in files.items()]
+    return "; ".join(parts) or "its endpoints already match the members"

@@ -56,41 +56,20 @@ def export(
     settings = session.settings
     name = settings.context_name
     entry = settings.context
-    source = flags.cert or flags.token_file
     if name is None or entry is None:
         raise usage("no context is in use, so there is none to export", "choose a context with -c NAME")
-    if source is None and settings.engine is Engine.ETCD:
-        hint = Advice("an access file holds no password, so a colleague who logs in with one adds a context instead")
-        raise usage("pass the colleague's client certificate with --cert", hint)
-    if source is None:
-        make = Command("cert client", NAME, role="operate")
-        pack = Command("context export", cert=FILE)
-        hint = Advice("make a certificate", make, "then export it", pack)
-        raise usage("pass the colleague's credential with --cert or --token-file", hint)
-    if flags.cert and flags.token_file:
-        raise usage(
-            "an access file holds only one credential", "pass either --cert or --token-file; the CA is included anyway"
-        )
+    source = _credential_to_export(session)
     folder = CertificateFolder(settings.cacert.parent) if settings.cacert else None
-    check_confirmed(session, reported_name(settings) or (folder and cluster_of(folder, settings)) or "")
-    theirs = Settings(Flags(endpoint=settings.endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
-    cert, key = (theirs.cert, theirs.key or theirs.cert) if flags.cert else (None, None)
-    with as_config_error():
-        client_context(files := read_credentials(cert, key, settings.cacert))
-    access = AccessFile(
-        VERSION,
-        name,
-        settings.endpoints,
-        entry.engine,
-        cacert=_pem(files.authorities),
-        cert=_pem(files.chain),
-        key=found[0] + "\n" if key and (found := _KEY.search(read_text(key))) else "",
-        token=(flags.token_file and theirs.token) or "",
-    )
+    cluster = reported_name(settings)
+    if not cluster and folder is not None:
+        cluster = cluster_of(folder, settings)
+    check_confirmed(session, cluster)
+    access, chain = _access_file(session, name, entry.engine)
     if holder := _other_holder(access, _checked(access, source)):
         message = f"{source} is the certificate of {holder}, whose key is never exported"
         raise CtlError("refused", message, unchanged=True, hint="pass a certificate that is only for a client")
-    path = path_of(str(to or f"{source.stem.removeprefix('client-')}-{name}.toml"), "--to", code="usage")
+    owner = source.stem.removeprefix("client-")
+    path = path_of(str(to or f"{owner}-{name}.toml"), "--to", code="usage")
     if str(path) == "-":
         raise usage("--to -: the file holds a secret, so it is never printed", "name a file")
     write(
@@ -100,13 +79,62 @@ def export(
         dry_run=flags.dry_run,
     )
     if folder is not None:
-        _warn_if_not_admitted(session, folder, source, files.chain, access.token)
+        _warn_if_not_admitted(session, folder, source, chain, access.token)
     view: list[Part] = [f"would write {printable(str(path))}"]
     if not flags.dry_run:
         said = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. The recipient runs:"
         view = [session.output.prose(said), Labelled("  ", Command("context import", path.name))]
     data = {"name": name, "file": str(path), "endpoints": list(access.endpoints)}
     session.output.show("plan" if flags.dry_run else "context", data, view, names=[path])
+
+
+def _credential_to_export(session: Session) -> Path:
+    """Return the file of `--cert` or `--token-file`.
+
+    Raises:
+        CtlError: `usage` unless exactly one of them was given.
+    """
+    flags = session.flags
+    if flags.cert and flags.token_file:
+        raise usage(
+            "an access file holds only one credential", "pass either --cert or --token-file; the CA is included anyway"
+        )
+    if source := flags.cert or flags.token_file:
+        return source
+    if session.settings.engine is Engine.ETCD:
+        hint = Advice("an access file holds no password, so a colleague who logs in with one adds a context instead")
+        raise usage("pass the colleague's client certificate with --cert", hint)
+    make = Command("cert client", NAME, role="operate")
+    pack = Command("context export", cert=FILE)
+    hint = Advice("make a certificate", make, "then export it", pack)
+    raise usage("pass the colleague's credential with --cert or --token-file", hint)
+
+
+def _access_file(session: Session, name: str, engine: str | None) -> tuple[AccessFile, Sequence[Certificate]]:
+    """Return the access file with the credential of the command line, and the chain of its certificate, if it has one."""
+    flags = session.flags
+    endpoints = session.settings.endpoints
+    theirs = Settings(Flags(endpoint=endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
+    cert = key = None
+    if flags.cert:
+        cert = theirs.cert
+        key = theirs.key or theirs.cert
+    with as_config_error():
+        files = read_credentials(cert, key, session.settings.cacert)
+        client_context(files)
+    private_key = _KEY.search(read_text(key)) if key else None
+    token = theirs.token if flags.token_file else None
+    access = AccessFile(
+        raftctl_access=VERSION,
+        name=name,
+        endpoints=endpoints,
+        engine=engine,
+        cacert=_pem(files.authorities),
+        cert=_pem(files.chain),
+        key=f"{private_key[0]}\n" if private_key else "",
+        token=token or "",
+    )
+    return access, files.chain
 
 
 def _other_holder(access: AccessFile, files: Credentials) -> str:
@@ -122,7 +150,8 @@ def _other_holder(access: AccessFile, files: Credentials) -> str:
         return "a CA"
     hosts = own.names if access.engine == Engine.ETCD else [urlsplit(url).hostname or "" for url in access.endpoints]
     is_server = own.serves("serverAuth") and any(map(own.covers, hosts))
-    return "a node" if is_server or any(re.match(r"node-[0-9]+\.", host) for host in own.hosts) else ""
+    has_name_of_node = any(re.match(r"node-[0-9]+\.", host) for host in own.hosts)
+    return "a node" if is_server or has_name_of_node else ""
 
 
 def _warn_if_not_admitted(
@@ -135,7 +164,8 @@ def _warn_if_not_admitted(
     digest = digest_of(token)
     with suppress(CtlError):
         lines = folder.tokens()
-        if lines and not any(line.digest == digest if token else line.host in hosts for line in lines):
+        is_admitted = any(line.digest == digest for line in lines) if token else any(line.host in hosts for line in lines)
+        if lines and not is_admitted:
             session.output.warn(f"{folder.tokens_file} does not admit {source}: it was revoked, or has no role")
 
 
@@ -171,9 +201,7 @@ def import_context(
     files = _checked(access, file)
     if holder := _other_holder(msgspec.structs.replace(access, endpoints=endpoints), files):
         session.output.warn(f"{file} holds the private key of {holder}", "tell the cluster's admin to replace that key")
-    owner = next(iter(files.chain[0].hosts), "").partition(".")[0] if files.chain else ""
-    # The hint for renewing the certificate needs the owner's name.
-    stem = owner if re.fullmatch("client-[a-z0-9-]+", owner) else "client"
+    stem = _stem_of(files.chain)
     folder = config_path().absolute().parent / "credentials" / name
     wanted = {
         "cacert": NewFile(folder / "ca.crt", access.cacert.encode(), PUBLIC),
@@ -181,6 +209,7 @@ def import_context(
         "key": NewFile(folder / f"{stem}.key", access.key.encode(), SECRET),
         "token_file": NewFile(folder / "token", access.token.encode(), SECRET),
     }
+    # The context does not name the key, which is found next to the certificate.
     paths = {field: str(new.path) if new.contents and field != "key" else None for field, new in wanted.items()}
     dry_run = session.flags.dry_run
     with exclusive(config_path(), dry_run=dry_run):
@@ -189,9 +218,8 @@ def import_context(
             hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
             message = f"context {name} already exists, and was not imported from a file of this cluster"
             raise CtlError("refused", message, unchanged=True, hint=hint)
-        with suppress(CtlError):  # there may be no earlier certificate
-            if present and files.chain and certificates_in(wanted["cert"].path)[0].not_before > files.chain[0].not_before:
-                session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
+        if present is not None and _is_older(files.chain, wanted["cert"].path):
+            session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
 
         def save() -> None:
             if present is None:
@@ -203,11 +231,33 @@ def import_context(
     if dry_run:
         session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
         return
+    _show_imported(session, name, endpoints, folder, is_new=present is None)
+
+
+def _stem_of(chain: Sequence[Certificate]) -> str:
+    """Return the base name of an imported certificate. The hint for renewing it takes the owner from that name."""
+    if not chain or not chain[0].hosts:
+        return "client"
+    owner = chain[0].hosts[0].partition(".")[0]
+    return owner if re.fullmatch("client-[a-z0-9-]+", owner) else "client"
+
+
+def _is_older(chain: Sequence[Certificate], stored: Path) -> bool:
+    """Return whether a certificate was issued before the one in a file."""
+    with suppress(CtlError):  # there may be no earlier certificate
+        return bool(chain) and chain[0].not_before < certificates_in(stored)[0].not_before
+    return False
+
+
+def _show_imported(session: Session, name: str, endpoints: Sequence[str], folder: Path, *, is_new: bool) -> None:
     is_current = Settings(Flags()).context_name == name
-    data = {"name": name, "current": is_current, "endpoints": list(endpoints)}
-    done = f"{'updated' if present else 'added'}: {name}{' (current)' * is_current}; its credential is in {folder}"
-    view: list[Part] = [printable(done), Advice("to try it", Command("status", c=None if is_current else name))]
-    session.output.show("context", data, view, names=[name])
+    verb = "added" if is_new else "updated"
+    label = f"{name} (current)" if is_current else name
+    view: list[Part] = [
+        printable(f"{verb}: {label}; its credential is in {folder}"),
+        Advice("to try it", Command("status", c=None if is_current else name)),
+    ]
+    session.output.show("context", {"name": name, "current": is_current, "endpoints": list(endpoints)}, view, names=[name])
 
 
 def _checked(access: AccessFile, file: Path) -> Credentials:
@@ -218,7 +268,8 @@ def _checked(access: AccessFile, file: Path) -> Credentials:
         for path in filter(None, paths):
             path.write_text(texts[path.name], "utf-8")
         try:
-            client_context(found := read_credentials(*paths))
+            found = read_credentials(*paths)
+            client_context(found)
         except TlsFileError as error:
             message = f"{file}: a certificate or the key is damaged, or they do not belong together"
             raise CtlError("config", message, hint="ask the cluster's admin to export the file again") from error

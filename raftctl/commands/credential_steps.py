@@ -31,23 +31,34 @@ def folder_at(session: Session, directory: Path | None, *, may_be_absent: bool =
     settings = session.settings
     if name := context_with(settings):
         settings = Settings(session.flags.but(context=name))
-    if new and not (settings.context_or_none and is_name_of(reported_name(settings) or settings.context_name or "", new)):
+    if new and not _has_context_of(settings, new):
         settings = Settings(session.flags.but(context=None, endpoint=()))
         directory = directory or Path(FOLDER)
     folder = choose_folder(settings, directory, may_be_absent=may_be_absent or bool(new))
     cluster = cluster_of(folder, settings) or new
     check_confirmed(session, cluster)
     if directory is None and folder.path != Path(FOLDER):
-        session.output.note(f"using {folder.path}" + f", the directory of cluster {printable(cluster)}" * bool(cluster))
+        whose = f", the directory of cluster {printable(cluster)}" if cluster else ""
+        session.output.note(f"using {folder.path}{whose}")
     return folder
+
+
+def _has_context_of(settings: Settings, cluster: str) -> bool:
+    """Return whether the context is for the cluster of this name. Until it has reached one, its own name counts."""
+    if settings.context_or_none is None:
+        return False
+    return is_name_of(reported_name(settings) or settings.context_name or "", cluster)
 
 
 def check_confirmed(session: Session, cluster: str) -> None:
     """Check `--confirm` against a cluster's name or domain. `cluster` is empty if neither is known."""
     if session.flags.confirm and not cluster:
         session.output.warn("--confirm was not checked, because the name of the cluster is not known here")
-    elif cluster == reported_name(session.settings) or not is_name_of(session.flags.confirm or "", cluster):
-        session.check_name(cluster)
+        return
+    is_only_domain = cluster != reported_name(session.settings)
+    if is_only_domain and is_name_of(session.flags.confirm or "", cluster):
+        return
+    session.check_name(cluster)
 
 
 def other_context(folder: CertificateFolder) -> dict[str, str]:
@@ -72,9 +83,10 @@ def to_apply(folder: CertificateFolder) -> Command:
 def tell_to_deliver(session: Session, folder: CertificateFolder, files: str) -> None:
     """Say how changed files reach the nodes. A node that runs in its directory on this machine already has them."""
     machines = machines_in_use(folder) if context_of(folder) or folder.machines else []
+    have_directories_here = machines and folder.machines
     if any(not one.is_local for one in machines):
         tell(session, f"To bring {files} to the nodes:", to_apply(folder))
-    elif not (machines and folder.machines) and not session.flags.dry_run:
+    elif not have_directories_here and not session.flags.dry_run:
         session.output.note(f"Copy {files} to the nodes. On Kubernetes, replace their secret instead.")
 
 

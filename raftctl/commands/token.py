@@ -6,7 +6,7 @@ import itertools
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Annotated, NamedTuple
@@ -35,7 +35,7 @@ from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.folding import Verbatim
 from raftctl.output.prompt import Tier
-from raftctl.output.tables import Cell, Column, Table
+from raftctl.output.tables import Column, Table
 from raftctl.session import Session
 from raftctl.text import counted, listed, printable
 
@@ -80,9 +80,7 @@ def create(
     secret = created.secret.encode() + b"\n"
     with folder.together() if is_added else nullcontext():
         if not is_piped:
-            numbered = (path.with_name(f"{name}-{number}.token") for number in itertools.count(2))
-            free = next(one for one in numbered if not one.exists())
-            again = Command("token create", role, name, to=free, dir=directory)
+            again = Command("token create", role, name, to=_free_name(path, name), dir=directory)
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
         if is_added:
             folder.change_tokens(add=[created.line])
@@ -96,16 +94,26 @@ def create(
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)
     else:
-        data = {"id": created.line.id, "role": role, "name": created.line.name, "file": str(path), "line": str(created.line)}
-        session.output.show("token", data, [Verbatim(created.line)], names=[created.line])
-        session.output.note("That is the token's line in the tokens file. It has only the hash of the token.")
-        session.output.note(f"The token is in {path}, and its id is {created.line.id}.")
+        _show_token(session, created.line, path)
     if is_added:
         tell_of_tokens(session, folder)
         tell_of_others(session, folder, created.line.name, created.line.id)
     else:
         session.output.note(f"there is no {folder.tokens_file} here, so add the line to the tokens file on each node")
         session.output.note("If the cluster has its certificates elsewhere, create a token with --dir instead.")
+
+
+def _free_name(path: Path, owner: str) -> Path:
+    """Return the first of OWNER-2.token, OWNER-3.token and so on that does not exist next to `path`."""
+    numbered = (path.with_name(f"{owner}-{number}.token") for number in itertools.count(2))
+    return next(one for one in numbered if not one.exists())
+
+
+def _show_token(session: Session, line: TokenLine, path: Path) -> None:
+    data = {"id": line.id, "role": line.role, "name": line.name, "file": str(path), "line": str(line)}
+    session.output.show("token", data, [Verbatim(line)], names=[line])
+    session.output.note("That is the token's line in the tokens file. It has only the hash of the token.")
+    session.output.note(f"The token is in {path}, and its id is {line.id}.")
 
 
 class _Row(NamedTuple):
@@ -130,35 +138,62 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     --context or --endpoint. Nodes do not report token ids. To see the ids, you need a local copy of the
     nodes' current tokens file. Expiry dates are shown only for certificates in certs/.
     """
-    asks = directory is None and (session.flags.context or session.flags.endpoint or not Path(FOLDER, TOKENS_FILE).exists())
-    own: list[TokenLine] = []
+    names_cluster = session.flags.context or session.flags.endpoint
+    if directory is None and (names_cluster or not Path(FOLDER, TOKENS_FILE).exists()):
+        own: list[TokenLine] = []
+        expiries: dict[str | None, str] = {}
+        with suppress(CtlError):  # the local copy only adds the ids and the dates
+            own, expiries = _local_copy(folder_at(session, directory))
+        _show_tokens(session, _of_nodes(session, own), expiries, with_nodes=True)
+        return
+    folder = folder_at(session, directory)
+    own, expiries = _local_copy(folder)
+    _show_tokens(session, [(_row(line), []) for line in own], expiries, with_nodes=False)
+    session.output.note(
+        Advice(f"this list is from {folder.tokens_file}; to check that the nodes have that file", Command("doctor"))
+    )
+
+
+def _local_copy(folder: CertificateFolder) -> tuple[list[TokenLine], dict[str | None, str]]:
+    """Return the lines of a directory's tokens file, and when each of its certificates expires, by the name with its id."""
+    lines = list(dict.fromkeys(folder.tokens(must_exist=True)))
     expiries: dict[str | None, str] = {}
-    with suppress(CtlError) if asks else nullcontext():
-        folder = folder_at(session, directory)
-        own = list(dict.fromkeys(folder.tokens(must_exist=True)))
-        for file in folder.files():
-            with suppress(CtlError):  # a damaged certificate must not hide the list
-                about = certificates_in(file)[0]
-                expiries |= {host: utc(about.not_after) for host in about.hosts if has_id(host)}
-    found = _of_nodes(session, own) if asks else [(_row(line), []) for line in own]
-    items: list[dict[str, object]] = []
-    columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL"), *([Column("NODES")] if asks else [])]
-    rows: list[list[Cell | str]] = []
+    for file in folder.files():
+        with suppress(CtlError):  # a damaged certificate must not hide the list
+            about = certificates_in(file)[0]
+            expiries |= {host: utc(about.not_after) for host in about.hosts if has_id(host)}
+    return lines, expiries
+
+
+def _show_tokens(
+    session: Session, found: Sequence[tuple[_Row, list[int]]], expiries: Mapping[str | None, str], *, with_nodes: bool
+) -> None:
+    columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL")]
+    if with_nodes:
+        columns.append(Column("NODES"))
+    items = []
+    rows = []
     for one, nodes in found:
-        credential = f"certificate {owner_of(one.certificate)}" if one.certificate else "token"
-        credential = f"any {credential}" if one.certificate and not has_id(one.certificate) else credential
-        items.append({**one._asdict(), "nodes": nodes if asks else None})
+        item = {**one._asdict(), "nodes": nodes if with_nodes else None}
+        credential = _kind_of(one)
         if expiry := expiries.get(one.certificate):
-            items[-1]["not_after"] = expiry
+            item["not_after"] = expiry
             credential += f" until {expiry[:10]}"
-        rows.append([one.name, one.role, one.id or "-", credential, *([", ".join(map(str, nodes))] if asks else [])])
+        row = [one.name, one.role, one.id or "-", credential]
+        if with_nodes:
+            row.append(", ".join(map(str, nodes)))
+        items.append(item)
+        rows.append(row)
     view: list[Table | str] = [Table(columns, rows) if rows else "no tokens are known"]
-    owners = list(dict.fromkeys(one.name for one, _ in found))
+    owners = list(dict.fromkeys(one.name for one, _nodes in found))
     session.output.show_items("tokens", items, view, names=owners)
-    if not asks:
-        session.output.note(
-            Advice(f"this list is from {folder.tokens_file}; to check that the nodes have that file", Command("doctor"))
-        )
+
+
+def _kind_of(credential: _Row) -> str:
+    if not credential.certificate:
+        return "token"
+    owner = owner_of(credential.certificate)
+    return f"certificate {owner}" if has_id(credential.certificate) else f"any certificate {owner}"
 
 
 def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
@@ -172,8 +207,10 @@ def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, li
             session.output.warn(f"the tokens of node {node} are unknown: {answer.message}")
             session.exit_code = ExitCode.DEGRADED
             continue
-        lines = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
-        for row, count in Counter(map(_row, own if isinstance(compared.get(node), NodeSettings) else lines)).items():
+        has_our_file = isinstance(compared.get(node), NodeSettings)
+        reported = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
+        # Without their ids, two tokens of one owner look the same, so equal rows are numbered.
+        for row, count in Counter(map(_row, own if has_our_file else reported)).items():
             for number in range(count):
                 found.setdefault((row, number), []).append(node)
     return [(row, admitting) for (row, _number), admitting in found.items()]
@@ -199,18 +236,9 @@ def revoke(
     with folder.together():
         lines = folder.tokens(must_exist=True)
         names = [_without_secret(name, lines) for name in names]
-        owners = {owner_name(line.name) for line in lines}
-        wanted = set(map(owner_name, names))
-        if missing := [name for name in names if owner_name(name) not in owners | {line.id for line in lines}]:
-            message = f"{folder.tokens_file} has no token of {printable(listed(missing))}"
-            hint = Advice("see", folder.command(Command("token list")))
-            if folder.machines:
-                hint = Advice(
-                    hint, "for credentials that only the machines have, see", to_apply(folder).with_options(dry_run=True)
-                )
-            raise CtlError("not_found_here", message, unchanged=True, hint=hint)
-        gone = [line for line in lines if owner_name(line.name) in wanted or line.id in wanted - owners]
-        rules = list(_rules_to_revoke(folder, names, gone, [line for line in lines if line not in gone]))
+        gone = _named_lines(folder, lines, names)
+        left = [line for line in lines if line not in gone]
+        rules = list(_rules_to_revoke(folder, names, gone, left))
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
         # `folder_at` has checked --confirm.
         plan = Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
@@ -218,25 +246,59 @@ def revoke(
             return
         folder.change_tokens(revoke=gone)
     items = [{"id": line.id, "name": line.name, "role": line.role} for line in gone]
-    where = f" from cluster {printable(cluster)}" if (cluster := cluster_of(folder, session.settings)) else ""
+    cluster = cluster_of(folder, session.settings)
+    where = f" from cluster {printable(cluster)}" if cluster else ""
     view = [f"removed{where}: {printable(line.name)} ({line.role}), id {line.id}" for line in gone]
     session.output.show("tokens", {"cluster": cluster or None, "items": items}, view, items=items, names=names)
-    with suppress(CtlError):  # the caller's own credential may be missing or unreadable
-        token = session.settings.token or ""
-        cert = session.settings.cert
-        if any(line.digest == digest_of(token) or (cert and line.host in certificates_in(cert)[0].hosts) for line in gone):
-            session.output.warn(
-                "you have revoked your own credential; give your context another one before the nodes get the file"
+    if _has_own_credential(session.settings, gone):
+        session.output.warn(
+            "you have revoked your own credential; give your context another one before the nodes get the file"
+        )
+    for line in gone:
+        if line.host and not has_id(line.host):
+            session.output.note(
+                f"Never write cert:{line.host} into the file again: that line would admit the revoked certificate."
             )
-    for host in (line.host for line in gone if line.host and not has_id(line.host)):
-        session.output.note(f"Never write cert:{host} into the file again: that line would admit the revoked certificate.")
     tell_of_tokens(session, folder)
+
+
+def _named_lines(folder: CertificateFolder, lines: Sequence[TokenLine], names: Sequence[str]) -> list[TokenLine]:
+    """Return the lines of the named owners and ids. A word that is both means the owner.
+
+    Raises:
+        CtlError: `not_found_here` if a word is neither.
+    """
+    owners = {owner_name(line.name) for line in lines}
+    ids = {line.id for line in lines}
+    if missing := [name for name in names if owner_name(name) not in owners | ids]:
+        message = f"{folder.tokens_file} has no token of {printable(listed(missing))}"
+        hint = Advice("see", folder.command(Command("token list")))
+        if folder.machines:
+            hint = Advice(
+                hint, "for credentials that only the machines have, see", to_apply(folder).with_options(dry_run=True)
+            )
+        raise CtlError("not_found_here", message, unchanged=True, hint=hint)
+    wanted = set(map(owner_name, names))
+    wanted_ids = wanted - owners
+    return [line for line in lines if owner_name(line.name) in wanted or line.id in wanted_ids]
+
+
+def _has_own_credential(settings: Settings, lines: Sequence[TokenLine]) -> bool:
+    """Return whether one of the lines admits the caller's token or certificate."""
+    with suppress(CtlError):  # the caller's own credential may be missing or unreadable
+        digest = digest_of(settings.token or "")
+        cert = settings.cert
+        for line in lines:
+            if line.digest == digest or (cert and line.host in certificates_in(cert)[0].hosts):
+                return True
+    return False
 
 
 def _rules_to_revoke(
     folder: CertificateFolder, names: list[str], gone: list[TokenLine], left: list[TokenLine]
 ) -> Iterator[Finding]:
-    by_name = [line for line in left if line.host in {owner_of(one.host) for one in gone if one.host}]
+    owners = {owner_of(one.host) for one in gone if one.host}
+    by_name = [line for line in left if line.host in owners]
     measured = f"the line `{by_name[0]}` would still admit the certificate" if by_name else "no other line admits them"
     revoke_all = folder.command(Command("token revoke", *names, *(line.id for line in by_name)))
     yield finding("takes-effect", not by_name, measured, "no other line that admits the same certificate", hint=revoke_all)
@@ -257,5 +319,8 @@ def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
     secret = name
     with suppress(CtlError, OSError):
         secret = read_text(name).strip() if Path(name).is_file() else name
-    unknown = f"{name[:4]}…" if re.fullmatch(r"[\w-]{43}", name) else name  # the length of a token
-    return next((line.id for line in lines if line.digest == digest_of(secret)), unknown)
+    for line in lines:
+        if line.digest == digest_of(secret):
+            return line.id
+    looks_like_token = re.fullmatch(r"[\w-]{43}", name) is not None
+    return f"{name[:4]}…" if looks_like_token else name
