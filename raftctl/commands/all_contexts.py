@@ -25,7 +25,7 @@ from raftctl.text import counted
 from raftctl.views.cluster import condition_tone
 
 AT_ONCE_MAX: Final = 128
-_ORDER: Final = [*reversed(Condition)]
+_WORST_FIRST: Final = [*reversed(Condition)]
 
 
 class Overview(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,10 +55,11 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
     names = sorted(config.contexts)
     with ThreadPoolExecutor(max(1, min(AT_ONCE_MAX, len(names)))) as threads:
         found = list(threads.map(lambda name: _overview(session, config, name, judge, timeout), names))
-    found.sort(key=lambda one: (_ORDER.index(one.condition), one.context))
+    found.sort(key=lambda one: (_WORST_FIRST.index(one.condition), one.context))
     items = [msgspec.to_builtins(one) for one in found]
-    ill = sum(one.condition is not Condition.OK for one in found)
-    text = f"{counted(len(found), 'cluster')}: {f'{ill} with problems' if ill else 'all ok'}."
+    with_problems = sum(one.condition is not Condition.OK for one in found)
+    summary = f"{with_problems} with problems" if with_problems else "all ok"
+    text = f"{counted(len(found), 'cluster')}: {summary}."
     session.output.show("clusters", {"clusters": items}, [text, "", _table(found)], items=items, names=names)
     session.exit_code = EXIT_OF[found[0].condition]
 
@@ -116,14 +117,22 @@ def _overview(session: Session, config: ConfigFile, name: str, judge: Judge, tim
 
 
 def _table(found: list[Overview]) -> Table:
-    columns = [Column("CONTEXT"), Column("CLUSTER", spare=2), Column("CONDITION"), Column("LEADER", right=True, spare=1)]
-    columns += [Column("UP", right=True), Column("TOLERATES", right=True, spare=0), Column("PROBLEM", below=True)]
+    columns = [
+        Column("CONTEXT"),
+        Column("CLUSTER", spare=2),
+        Column("CONDITION"),
+        Column("LEADER", right=True, spare=1),
+        Column("UP", right=True),
+        Column("TOLERATES", right=True, spare=0),
+        Column("PROBLEM", below=True),
+    ]
     return Table(columns, [_row(one) for one in found])
 
 
 def _row(one: Overview) -> list[Cell | str]:
-    more = len(one.problems) - 1
-    problem = one.problems[0] + (f" (and {more} more)" if more > 0 else "") if one.problems else ""
+    problem = one.problems[0] if one.problems else ""
+    if len(one.problems) > 1:
+        problem += f" (and {len(one.problems) - 1} more)"
     return [
         one.context,
         one.cluster or "-",

@@ -5,15 +5,18 @@ A completion prints no errors and gives up early.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import typer
 
 from raftctl.commands.invocation import Invocation
 from raftctl.config.environment import is_on
-from raftctl.config.file import read_config
+from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.settings import Engine, Flags
 from raftctl.errors import CtlError
+
+if TYPE_CHECKING:
+    from raftctl.cluster.observation import Observation
 
 ANSWER_WITHIN: Final = "700ms"
 
@@ -31,22 +34,44 @@ def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]
     if is_on("COMPLETE_OFFLINE"):
         return []
     try:
-        given = {name: typed_option(ctx, name) for name in ("context", "token_file", "cacert", "cert")}
-        flags = Flags(**given, key=typed_option(ctx, "tls_key"), endpoint=typed_option(ctx, "endpoint") or [])
-        if engine := typed_option(ctx, "engine"):
-            flags = flags.but(engine=Engine(engine.lower()))
-        session = Invocation(flags=flags.but(request_timeout=ANSWER_WITHIN, dry_run=True, quiet=True)).session
+        session = Invocation(flags=_typed_flags(ctx).but(request_timeout=ANSWER_WITHIN, dry_run=True, quiet=True)).session
         settings = session.settings
-        if settings.engine is Engine.ETCD:  # the context knows its members
-            nodes = settings.context.nodes if settings.context is not None else {}
-            named = [(node.member, f"node {number}") for number, node in sorted(nodes.items()) if node.member]
-            named += [(str(number), node.member or "") for number, node in sorted(nodes.items())]
-            return [(typed, description) for typed, description in named if typed.startswith(incomplete)]
-        observed = session.client_of(settings.endpoints).observe()
+        if settings.engine is Engine.ETCD:
+            candidates = _members_of_etcd(settings.context)
+        else:
+            candidates = _nodes_with_states(session.client_of(settings.endpoints).observe())
     except (CtlError, OSError, ValueError):
         return []
-    rows = [(node.node_id, node.status.state if node.status is not None else "unreachable") for node in observed.nodes]
-    return [(str(node_id), state) for node_id, state in rows if node_id is not None and str(node_id).startswith(incomplete)]
+    return [(word, description) for word, description in candidates if word.startswith(incomplete)]
+
+
+def _typed_flags(ctx: typer.Context) -> Flags:
+    """Return the options that choose the cluster, as far as they were typed."""
+    engine = typed_option(ctx, "engine")
+    return Flags(
+        context=typed_option(ctx, "context"),
+        endpoint=typed_option(ctx, "endpoint") or [],
+        engine=Engine(engine.lower()) if engine else None,
+        token_file=typed_option(ctx, "token_file"),
+        cacert=typed_option(ctx, "cacert"),
+        cert=typed_option(ctx, "cert"),
+        key=typed_option(ctx, "tls_key"),
+    )
+
+
+def _members_of_etcd(context: ContextEntry | None) -> list[tuple[str, str]]:
+    """Return the names of the members, and then their numbers. The context knows both, so no member is asked."""
+    if context is None:
+        return []
+    nodes = sorted(context.nodes.items())
+    names = [(node.member, f"node {number}") for number, node in nodes if node.member]
+    numbers = [(str(number), node.member or "") for number, node in nodes]
+    return names + numbers
+
+
+def _nodes_with_states(observed: Observation) -> list[tuple[str, str]]:
+    nodes = [node for node in observed.nodes if node.node_id is not None]
+    return [(str(node.node_id), "unreachable" if node.status is None else node.status.state) for node in nodes]
 
 
 def typed_option(ctx: typer.Context, name: str) -> Any:

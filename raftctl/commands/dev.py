@@ -47,20 +47,11 @@ def up(
     """
     path = sandbox_path(directory)
     dry_run = session.flags.dry_run
-    remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
     # Without the lock, two commands could both create the cluster, or each find the ports in use by the other.
     with exclusive(path, dry_run=dry_run):
         is_new = not (path / "sandbox.json").exists()
         sandbox = Sandbox.create(path, nodes, base_port, tls=tls, dry_run=dry_run) if is_new else Sandbox.load(path)
-        if base_port not in {BASE_PORT, sandbox.base_port}:
-            message = f"the ports of the local cluster in {path} start at {sandbox.base_port}, not at {base_port}"
-            raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
-        if tls and not sandbox.state.tls:
-            message = f"the local cluster in {path} has no certificates"
-            raise CtlError("config", message, hint=remove)
-        if len(sandbox.state.nodes) != nodes:
-            message = f"the local cluster in {path} has {len(sandbox.state.nodes)} nodes, not {nodes}"
-            raise CtlError("config", message, hint=remove)
+        _check_fits_options(sandbox, nodes, base_port, directory, tls=tls)
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
         current = _write_context(sandbox, dry_run=dry_run)
         if session.settings.context_name != CONTEXT:
@@ -83,6 +74,19 @@ def up(
     }
     view: list[Part] = [session.output.prose(headline(observed)), "", status_table(observed, wide=False), "", page, text]
     session.output.show("dev", data, view, names=[node.node_id for node in observed.nodes])
+
+
+def _check_fits_options(sandbox: Sandbox, nodes: int, base_port: int, directory: Path | None, *, tls: bool) -> None:
+    """Refuse options that an existing local cluster does not have. `directory` is the value of `--dir`."""
+    cluster = f"the local cluster in {sandbox.directory}"
+    remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
+    if base_port not in {BASE_PORT, sandbox.base_port}:
+        message = f"the ports of {cluster} start at {sandbox.base_port}, not at {base_port}"
+        raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
+    if tls and not sandbox.state.tls:
+        raise CtlError("config", f"{cluster} has no certificates", hint=remove)
+    if len(sandbox.state.nodes) != nodes:
+        raise CtlError("config", f"{cluster} has {len(sandbox.state.nodes)} nodes, not {nodes}", hint=remove)
 
 
 def _not_current() -> Advice:
@@ -117,7 +121,8 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
             if health.condition is Condition.OK and all(map(sandbox.is_listening, sandbox.state.nodes)):
                 return observed
             _check_no_data_lost(observed)
-            if any(status.fatal is not None for status in observed.statuses) or not session.deadline.again():
+            has_failed = any(status.fatal is not None for status in observed.statuses)
+            if has_failed or not session.deadline.again():
                 message = "the nodes were started, but the cluster is not healthy"
                 reasons = [check.measured for check in health.checks if check.condition is not Condition.OK]
                 raise CtlError("not_observed", message, reasons=reasons, hint=_restart_hint(sandbox, observed))
@@ -125,13 +130,16 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
 
 def _check_no_data_lost(observed: Observation) -> None:
     """Fail if waiting cannot help: the leader has fenced a node, or too few nodes have their data to elect a leader."""
-    lost = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
-    start_over = Advice("to start over", Command("dev down", purge=True), "then", Command("dev up"))
-    hint = Advice("to keep the data that is left", Command("doctor", c=CONTEXT), start_over)
     if observed.leader is not None:
         lost = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
         hint = Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in lost))
-    if lost and (observed.leader is not None or 2 * len(lost) >= len(observed.membership.voters)):
+    else:
+        lost = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
+        if 2 * len(lost) < len(observed.membership.voters):
+            return
+        start_over = Advice("to start over", Command("dev down", purge=True), "then", Command("dev up"))
+        hint = Advice("to keep the data that is left", Command("doctor", c=CONTEXT), start_over)
+    if lost:
         raise CtlError("not_observed", f"the nodes are running, but {node_list(lost, 'has', 'have')} lost data", hint=hint)
 
 

@@ -8,6 +8,7 @@ from typing import Annotated
 
 from raftctl.actions.node_reports import Reports
 from raftctl.cluster.history import KINDS, Event, clock_conflicts, merged
+from raftctl.cluster.models import AuditLines
 from raftctl.commands.options import option
 from raftctl.config.durations import parse_duration
 from raftctl.errors import usage
@@ -18,7 +19,7 @@ from raftctl.text import counted, human_seconds
 _SHOWN = 30
 _CLOCKS_APART_S = 5.0
 """A leader records an event within this time of its followers, even under load."""
-_SECONDS = len("2026-01-01T00:00:00")
+_TIME_WIDTH = len("2026-01-01T00:00:00")
 
 
 def history(
@@ -38,33 +39,45 @@ def history(
     """
     if wrong := sorted(set(kind or ()) - set(KINDS)):
         raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")
-    now = datetime.now(UTC)
-    begin = ""
-    if since is not None:
-        begin = (now - timedelta(seconds=min(parse_duration(since, "--since"), now.timestamp()))).isoformat()
+    begin = _begin(since)
     logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
-    for node, log in logs.found.items():
-        if not log.complete and str(log.items[0].get("at")) > begin:
-            session.output.warn(
-                f"events that node {node} recorded before {log.items[0].get('at')} are only in its file audit.jsonl"
-            )
+    _warn_of_missing_events(session, logs.found, begin)
     is_complete = not session.output.warnings
-    if _warn_of_clocks(session, [log.items for log in logs.found.values()], sorted(logs.found), begin):
-        is_complete &= since is None
-    events = [
-        one for one in merged(log.items for log in logs.found.values()) if one.at >= begin and one.kind in (kind or KINDS)
-    ]
+    lines = [log.items for log in logs.found.values()]
+    nodes = sorted(logs.found)
+    are_times_doubtful = _warn_of_clocks(session, lines, nodes, begin)
+    if are_times_doubtful and since is not None:
+        is_complete = False
+    kinds = kind or KINDS
+    events = [one for one in merged(lines) if one.at >= begin and one.kind in kinds]
     if session.output.for_people and not session.output.wide:
         events = _runs_folded(events)
-    count = limit or (_SHOWN if session.output.for_people and since is None else len(events))
-    if len(events) > count:
-        session.output.note(f"{counted(len(events) - count, 'earlier event')} not shown; see --limit and --since")
-    events = events[-count:]
-    columns = [Column("TIME (UTC)", least=_SECONDS), Column("WHO"), Column("WHAT AND WHY")]
-    rows: list[list[Cell | str]] = [[one.at[:_SECONDS].replace("T", " "), one.who or "-", _sentence(one)] for one in events]
-    data = {"items": events, "nodes": sorted(logs.found), "complete": is_complete}
-    session.output.show("history", data, [Table(columns, rows)], items=events, names=[one.what for one in events])
+    if limit is None and since is None and session.output.for_people:
+        limit = _SHOWN
+    if limit is not None:
+        events = _latest(session, events, limit)
+    data = {"items": events, "nodes": nodes, "complete": is_complete}
+    session.output.show("history", data, [_table(events)], items=events, names=[one.what for one in events])
+
+
+def _begin(since: str | None) -> str:
+    """Return the time of the oldest event to show, in the form of the audit logs. "" sorts before every time."""
+    if since is None:
+        return ""
+    now = datetime.now(UTC)
+    age_s = min(parse_duration(since, "--since"), now.timestamp())
+    return (now - timedelta(seconds=age_s)).isoformat()
+
+
+def _warn_of_missing_events(session: Session, logs: Mapping[int, AuditLines], begin: str) -> None:
+    """Warn of each node that has sent only the end of its log, unless that end reaches back to `begin`."""
+    for node, log in logs.items():
+        if log.complete:
+            continue
+        oldest = str(log.items[0].get("at"))
+        if oldest > begin:
+            session.output.warn(f"events that node {node} recorded before {oldest} are only in its file audit.jsonl")
 
 
 def _warn_of_clocks(
@@ -97,9 +110,23 @@ def _runs_folded(events: Sequence[Event]) -> list[Event]:
     return list(folded.values())
 
 
+def _latest(session: Session, events: list[Event], count: int) -> list[Event]:
+    """Return the last events, and say how many are left out."""
+    if len(events) > count:
+        session.output.note(f"{counted(len(events) - count, 'earlier event')} not shown; see --limit and --since")
+    return events[-count:]
+
+
+def _table(events: Sequence[Event]) -> Table:
+    columns = [Column("TIME (UTC)", least=_TIME_WIDTH), Column("WHO"), Column("WHAT AND WHY")]
+    return Table(columns, [[one.at[:_TIME_WIDTH].replace("T", " "), one.who or "-", _sentence(one)] for one in events])
+
+
 def _sentence(event: Event) -> Cell:
     has_failed = event.outcome not in {None, "done", "accepted"}
     text = event.what + (f": {event.cause}" if event.cause else "")
     if has_failed:
         text += " (no result recorded)" if event.outcome == "unfinished" else f" (failed: {event.outcome})"
-    return Cell(text + (f' "{event.reason}"' if event.reason else ""), Tone.WARN if has_failed else Tone.PLAIN)
+    if event.reason:
+        text += f' "{event.reason}"'
+    return Cell(text, Tone.WARN if has_failed else Tone.PLAIN)

@@ -80,14 +80,14 @@ class Invocation:
             session.only_explain()
         signals.allow_interrupts()
 
-        def known(value: object) -> object:
+        def with_node_ids(value: object) -> object:
             if isinstance(value, list):
-                return list(map(known, value))
+                return list(map(with_node_ids, value))
             return session.node_id(value) if isinstance(value, TypedNode) else value
 
         with warnings_to(session.output.warn):
             _check_engine(session, [name for name, value in values.items() if value not in (None, False)])
-            function(session, **{name: known(value) for name, value in values.items()})
+            function(session, **{name: with_node_ids(value) for name, value in values.items()})
             session.update_context()
         signals.ignore_all()
 
@@ -102,15 +102,19 @@ def _check_engine(session: Session, given: Sequence[str]) -> None:
     etcd = row.etcd or Works()
     if etcd.instead_on_raft and session.settings.engine is not Engine.ETCD:
         raise CtlError("not_supported", "this command is for etcd clusters", hint=etcd.instead_on_raft)
-    for name in (name for name in given if name in etcd.lacks or name in etcd.adds):
+    for name in given:
+        if name not in etcd.lacks and name not in etcd.adds:
+            continue
         on_etcd = session.settings.engine is Engine.ETCD
-        if (option := unsupported_options(session.command, on_etcd=on_etcd).get(name)) is None:
+        option = unsupported_options(session.command, on_etcd=on_etcd).get(name)
+        if option is None:
             continue
         message = f"--{name.replace('_', '-')} does not work on {'etcd' if on_etcd else 'raft_engine'}"
-        if option.code is not None:
-            error = CtlError(option.code, message, hint=option.hint)
-            if Needs.LOCK in row.needs:  # scripts read these fields in every error of a runbook
-                following = Advice(*error.hint.commands[:1]) or None
-                error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": following}
-            raise error
-        session.output.warn(message, option.hint)
+        if option.code is None:
+            session.output.warn(message, option.hint)
+            continue
+        error = CtlError(option.code, message, hint=option.hint)
+        if Needs.LOCK in row.needs:  # scripts read these fields in every error of a runbook
+            following = Advice(*error.hint.commands[:1]) or None
+            error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": following}
+        raise error

@@ -120,14 +120,14 @@ def list_keys(
     ending: dict[str, object] = {"complete": True}
 
     def shown() -> Iterator[Page]:
-        left = limit
+        listed = 0
         content = "keys" if is_names else "rows"
         size = _ON_TERMINAL if sys.stdout.isatty() else None
         for page in pages(
             session, typed_bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency, ahead=True
         ):
-            left = left and left - len(page.rows or page.keys)
-            if left == 0 and page.next is not None:
+            listed += len(page.rows or page.keys)
+            if listed == limit and page.next is not None:
                 ending["complete"] = False
                 session.output.warn(f"only the first {limit} keys are shown (--limit)")
             yield Page(names=_texts(page.keys)) if is_names else _page(page.rows, for_people=session.output.for_people)
@@ -138,9 +138,10 @@ def list_keys(
 
 def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page:
     if for_people:
-        keys = _texts([row[0] for row in rows])
-        values = _texts([row[1] for row in rows])
-        return Page(rows=list(zip(keys, [str(row[2]) for row in rows], values, strict=True)))
+        keys = _texts([key for key, _value, _revision in rows])
+        values = _texts([value for _key, value, _revision in rows])
+        revisions = [str(revision) for _key, _value, revision in rows]
+        return Page(rows=list(zip(keys, revisions, values, strict=True)))
     return Page([_item(*row) for row in rows])
 
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
@@ -21,6 +21,7 @@ from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
 from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import KeyPage, index_of
+from raftctl.cluster.observation import Observation
 from raftctl.commands.kv import delete_one
 from raftctl.commands.options import argument, option
 from raftctl.config.paths import path_of
@@ -54,22 +55,46 @@ def delete(
         return
     if key is not None or prefix is None or if_revision is not None:
         raise usage("give either a key, with or without --if-revision, or --prefix", Command("kv delete", KEY))
+    _delete_prefix(session, prefix)
+
+
+class _Found(NamedTuple):
+    """The keys that have a prefix.
+
+    Attributes:
+        doomed: The keys to delete.
+        own: The keys below raftctl/, which stay.
+        seen_upto: A key is among these if its revision is still at most this one.
+    """
+
+    doomed: Keys
+    own: Keys
+    seen_upto: int
+
+
+def _find(session: Session, prefix: str, observed: Observation, changes: Changes) -> _Found:
+    """List the keys that have a prefix, and add their deletions to `changes`."""
+    seen_upto = 0 if observed.leader is None else index_of(observed.leader.committed)
+    doomed = Keys()
+    own = Keys()
+    for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
+        if number == 0:
+            seen_upto = max(seen_upto, page.applied)
+        names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
+        if len(names) < len(page.keys):
+            own.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
+        doomed.add(*names)
+        changes.add_deletions(names)
+    return _Found(doomed, own, seen_upto)
+
+
+def _delete_prefix(session: Session, prefix: str) -> None:
     observed = session.observe_with_leader()
     cluster = observed.cluster
     session.check_name(cluster)
     session.engine.stay_with_cluster()
-    seen_upto = (observed.leader and index_of(observed.leader.committed)) or 0
-    doomed = Keys()
-    own = Keys()
     with closing(Changes()) as changes:
-        for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
-            if number == 0:  # a key that still has a revision up to this one is in the list
-                seen_upto = max(seen_upto, page.applied)
-            names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
-            if len(names) < len(page.keys):
-                own.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
-            doomed.add(*names)
-            changes.add_deletions(names)
+        doomed, own, seen_upto = _find(session, prefix, observed, changes)
         if prefix and not (doomed.count or own.count):
             session.output.note(f"no key begins with {printable(prefix)}; a prefix is compared as it is, without wildcards")
         measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
@@ -121,14 +146,7 @@ def export(
     elif path is None:
         data = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
     else:
-        with closing(PartFile(path.with_name(f".{path.name}.{os.getpid()}"))) as part:
-            try:
-                data = _export(session, typed_bytes(prefix), part.append)
-                part.sync()
-                check_absent([path], "name another file")
-                part.finish(path)
-            finally:
-                part.remove()
+        data = _export_to_file(session, typed_bytes(prefix), path)
     line = f"{'would export' if session.flags.dry_run else 'exported:'} {counted(data['keys'], 'key')}"
     if prefix and not data["keys"] and path is None:
         output.warn(f"no key begins with {printable(prefix)}; to write a file", Command("kv export", to=FILE))
@@ -136,6 +154,19 @@ def export(
         output.show("kv-export", {"file": str(path), **data}, [f"{line} to {printable(str(path))}"], names=[path])
     elif not output.is_unread:
         output.note(line)
+
+
+def _export_to_file(session: Session, prefix: bytes, path: Path) -> dict[str, int]:
+    """Export into a new file, which gets its name only once it is complete."""
+    with closing(PartFile(path.with_name(f".{path.name}.{os.getpid()}"))) as part:
+        try:
+            data = _export(session, prefix, part.append)
+            part.sync()
+            check_absent([path], "name another file")
+            part.finish(path)
+        finally:
+            part.remove()
+    return data
 
 
 def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> dict[str, int]:
@@ -182,11 +213,16 @@ def import_keys(
         for key, value, present in _with_present(session, read_sorted(stream, name, seen)):
             if key.startswith(OWN_PREFIX):
                 own.add(key)
-            elif present is not None and (missing or present[0] == value):
-                kept.add(key)
+            elif present is None:
+                added.add(key)
+                changes.add(Change(key, value, None))
             else:
-                (added if present is None else replaced).add(key)
-                changes.add(Change(key, value, present[1] if present else None))
+                present_value, revision = present
+                if missing or present_value == value:
+                    kept.add(key)
+                else:
+                    replaced.add(key)
+                    changes.add(Change(key, value, revision))
         session.deadline.restart()
         cluster = session.observe_with_leader().cluster
         is_most = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
@@ -230,7 +266,9 @@ def _with_present(
     present: dict[bytes, tuple[bytes, int]] = {}
     for key, value in rows:
         while page is None or (page.next is not None and page.next < key):
-            page = next(pages(session, b"", "rows", after=max(key[:-1], (page and page.next) or b""), page_keys=2000))
+            end_of_page = b"" if page is None else page.next or b""
+            just_before_key = key[:-1]
+            page = next(pages(session, b"", "rows", after=max(just_before_key, end_of_page), page_keys=2000))
             present = {name: (stored, revision) for name, stored, revision in page.rows}
         yield key, value, present.get(key)
 
@@ -240,7 +278,8 @@ def _lines(keys: dict[str, Keys]) -> list[str]:
 
 
 def _writer(session: Session, prefix: str = "") -> KeyWriter:
-    session.changes.check_with = Command("kv list", *[prefix] * bool(prefix), count=True)
+    arguments = [prefix] if prefix else []
+    session.changes.check_with = Command("kv list", *arguments, count=True)
     return KeyWriter(session)
 
 
@@ -249,9 +288,7 @@ def _report(session: Session, writer: KeyWriter, done: str, remarks: list[str], 
     count = writer.written + writer.deleted
     if raced.count:
         session.exit_code = ExitCode.DEGRADED
-    view = [
-        f"{done}: {counted(count, 'key')}",
-        *(f"  {line}" for line in _lines({"skipped (changed by a client in the meantime)": raced}) + remarks),
-    ]
+    skipped = _lines({"skipped (changed by a client in the meantime)": raced})
+    view = [f"{done}: {counted(count, 'key')}", *(f"  {line}" for line in skipped + remarks)]
     data = {done: count, "skipped": raced.names, "skipped_count": raced.count, "changed": count > 0, **fields}
     session.output.show(f"kv-{done}", data, list(map(session.output.prose, view)), names=[count])

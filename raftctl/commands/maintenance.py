@@ -90,8 +90,13 @@ def rolling_restart(
         order = restart_order(session.observe(), nodes)
         drivers = {node: "ssh" if reboot else choose(session, node, driver) for node in order}
         timeout_s = session.settings.timeout_s(_CATCH_UP_S) if reboot else session.timeout_s
-        kind = EtcdRestart if is_etcd else RollingReboot if reboot else RollingRestart
-        start(session, kind(RestartParams(only=nodes, drivers=drivers, timeout_s=timeout_s)))
+        params = RestartParams(only=nodes, drivers=drivers, timeout_s=timeout_s)
+        if is_etcd:
+            start(session, EtcdRestart(params))
+        elif reboot:
+            start(session, RollingReboot(params))
+        else:
+            start(session, RollingRestart(params))
 
 
 @timeout_means(_CATCH_UP_S, "How long to wait for the new node to catch up", is_extended=True)

@@ -40,20 +40,33 @@ def _parse(text: str) -> _Named:
     Raises:
         CtlError: `usage` if the text has none of these forms.
     """
-    node, equals, addresses = (part.strip() for part in text.partition("="))
-    raft, comma, url = (part.strip() for part in addresses.partition(","))
-    host, _colon, port = raft.rpartition(":")
+    before, equals, addresses = (part.strip() for part in text.partition("="))
     with suppress(CtlError):
         if not equals:
-            return _Named(_with_port(node))
-        if number := id_in(node):
-            if comma and host and port.isdecimal() and endpoint_url(url):
-                return _Named(url, number, raft)
-            # A typed port would be ambiguous: it could be the raft port or the management port.
-            if not comma and (url := _with_port(raft)) != raft:
-                return _Named(url, number)
+            return _Named(_with_port(before))
+        if (node := id_in(before)) and (named := _with_id(node, addresses)):
+            return named
     hint = "write the node's host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
     raise usage(f"{text!r} is not the address of a node", hint)
+
+
+def _with_id(node: int, addresses: str) -> _Named | None:
+    """Return the node that `HOST` or `RAFT,URL` describes, or None if the text has neither form.
+
+    Raises:
+        CtlError: The host or the URL is invalid.
+    """
+    if "," not in addresses:
+        url = _with_port(addresses)
+        is_bare_host = url != addresses
+        # A typed port would be ambiguous: it could be the raft port or the management port.
+        return _Named(url, node) if is_bare_host else None
+    raft, _comma, url = (part.strip() for part in addresses.partition(","))
+    host, _colon, port = raft.rpartition(":")
+    if not host or not port.isdecimal():
+        return None
+    endpoint_url(url)  # only checks
+    return _Named(url, node, raft)
 
 
 def _with_port(text: str) -> str:
@@ -62,7 +75,8 @@ def _with_port(text: str) -> str:
     Raises:
         CtlError: The text is neither a valid URL nor a valid host.
     """
-    endpoint_url(whole := with_port(text))
+    whole = with_port(text)
+    endpoint_url(whole)  # only checks
     return whole
 
 
@@ -104,7 +118,8 @@ def _check_distinct(nodes: list[int]) -> None:
 
 
 def _ask(session: Session, named: _Named) -> tuple[int, Address]:
-    scheme = next(iter(session.settings.endpoints_or_none), "http").partition(":")[0]
+    endpoints = session.settings.endpoints_or_none
+    scheme = endpoints[0].partition(":")[0] if endpoints else "http"
     url = endpoint_url(named.url, scheme=scheme)
     asked = with_https(url) if session.settings.always_tls else url
     client = session.engine_at([asked])
@@ -118,12 +133,16 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
         session.output.warn(f"node {status.node_id} answers at {asked}, not node {named.node}")
     elif isinstance(status, CtlError) and status.hint.commands and not may_be_starting(status):
         session.output.warn(status.message, status.hint)
-    if url != asked:
-        witnesses = [status] if isinstance(status, NodeStatus) else _members_of_context(session)
-        if any(one.tls is not None and one.tls.mode == "require" for one in witnesses):
-            session.output.note(f"TLS is required, so node {named.node} gets the URL {asked}")
-            url = asked
+    if url != asked and _requires_tls(session, status):
+        session.output.note(f"TLS is required, so node {named.node} gets the URL {asked}")
+        url = asked
     return named.node, Address(named.raft, url)
+
+
+def _requires_tls(session: Session, answer: NodeStatus | CtlError) -> bool:
+    """Return whether a node requires TLS. If it does not answer, the members of the context decide."""
+    witnesses = [answer] if isinstance(answer, NodeStatus) else _members_of_context(session)
+    return any(one.tls is not None and one.tls.mode == "require" for one in witnesses)
 
 
 def _members_of_context(session: Session) -> list[NodeStatus]:

@@ -162,7 +162,7 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
 
     command.__dict__["raftctl_function"] = function
     own = list(inspect.signature(function, eval_str=True).parameters.values())[1:]
-    nodes = [one for one in own if one.annotation.__metadata__[0].autocompletion is complete_nodes]
+    nodes = [one for one in own if _declaration(one).autocompletion is complete_nodes]
     own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
     if len(nodes) == 1:
         own += _other_form(nodes[0], may_be_argument=not subcommands(path) and not any(map(_is_argument, own)))
@@ -175,22 +175,30 @@ def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: F
     also omits the values of `--set`, which may be secret.
     """
     arguments = []
-    options = {}
+    options: dict[str, Any] = {}
     for one in ctx.command.params:
         name = one.name or ""
-        if name in values and not str(ctx.get_parameter_source(name)).endswith("DEFAULT") and "--set" not in one.opts:
-            value = list(values[name]) if isinstance(values[name], list | tuple) else values[name]
-            if one.param_type_name == "argument":
-                arguments += value if isinstance(value, list) else [value]
-            else:
-                options[((value is False and one.secondary_opts) or one.opts)[0].lstrip("-")] = value is False or value
-    return without_passwords(
-        " ".join(map(quoted, Command(path, *arguments, **options, override=[*flags.override]).argv[1:]))
-    )
+        is_default = str(ctx.get_parameter_source(name)).endswith("DEFAULT")
+        if name not in values or is_default or "--set" in one.opts:
+            continue
+        value = list(values[name]) if isinstance(values[name], list | tuple) else values[name]
+        if one.param_type_name == "argument":
+            arguments += value if isinstance(value, list) else [value]
+        elif value is False:  # a negative flag, such as --no-pre-vote
+            options[(one.secondary_opts or one.opts)[0].lstrip("-")] = True
+        else:
+            options[one.opts[0].lstrip("-")] = value
+    command = Command(path, *arguments, **options, override=[*flags.override])
+    return without_passwords(" ".join(map(quoted, command.argv[1:])))
+
+
+def _declaration(parameter: inspect.Parameter) -> Any:
+    """Return the `option` or `argument` with which a parameter is annotated."""
+    return parameter.annotation.__metadata__[0]
 
 
 def _is_argument(parameter: inspect.Parameter) -> bool:
-    return isinstance(parameter.annotation.__metadata__[0], typer.models.ArgumentInfo)
+    return isinstance(_declaration(parameter), typer.models.ArgumentInfo)
 
 
 def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspect.Parameter]:
@@ -219,7 +227,7 @@ def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspe
 
 def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., None]) -> inspect.Parameter:
     kind = parameter.annotation.__origin__
-    declared = copy.copy(parameter.annotation.__metadata__[0])
+    declared = copy.copy(_declaration(parameter))
     declared.help = timeout_meaning_of(function).help
     return parameter.replace(annotation=Annotated[kind, declared])
 

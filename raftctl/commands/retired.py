@@ -22,6 +22,9 @@ from raftctl.runbook.past_runs import open_run
 from raftctl.session import Session
 from raftctl.text import by_count, human_bytes, printable
 
+_Directories = list[tuple[int, Retired]]
+"""Retired directories, each with the id of its node."""
+
 
 def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
     """List the old data that wipes and recoveries moved aside."""
@@ -49,26 +52,11 @@ def remove(
     """
     observed = session.observe_with_leader()
     found, is_whole = _found(session, observed, node)
-    if absent := sorted(set(names or ()) - {one.name for _, one in found}):
-        raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint=see("retired list"))
-    chosen = [(at, one) for at, one in found if (one.name in names if names else one.kept is None)]
-    kept = [_kept(at, one) for at, one in found if one.kept and (not names or one.name in names)]
-    size = human_bytes(sum(one.size_bytes for _, one in chosen))
-    amount = f"{len(chosen)} retired {by_count(len(chosen), 'directory', 'directories')} ({size})"
-    rules = [
-        *_rules(session, observed),
-        finding("not-needed", not (names and kept), "; ".join(kept if names else ()) or "not needed", "nothing needs it"),
-    ]
-    plan = Plan(
-        name="remove_retired",
-        what=f"delete {amount} in cluster {printable(observed.cluster)}",
-        cluster=observed.cluster,
-        tier=Effect(deleted=len(chosen)).tier,
-        has_work=bool(chosen),
-        findings=rules if chosen else (),
-        steps=[*(f"node {at}: delete {printable(one.name)}" for at, one in chosen), *kept],
-        details={"items": _items(chosen)},
-    )
+    chosen = _chosen(found, names or [])
+    # Data that is still needed is mentioned if it was passed over, and refused if it was named.
+    kept = [_kept(at, one) for at, one in (chosen if names else found) if one.kept]
+    rules = [*_rules(session, observed), _not_needed(kept if names else [])]
+    plan = _plan(observed.cluster, chosen, kept, rules)
     if not approve(session, plan):
         return
     session.changes.check_with = Command("retired list")
@@ -76,10 +64,42 @@ def remove(
         session.deadline.restart()
         session.engine.remove_retired(at, cluster=observed.cluster, retired=one.name)
         session.output.note(f"node {at}: {printable(one.name)} deleted")
-    view = [f"deleted: {amount}" if chosen else "nothing to delete", *map(session.output.prose, kept)]
+    view = [f"deleted: {_amount(chosen)}" if chosen else "nothing to delete", *map(session.output.prose, kept)]
     session.output.show("retired-removed", plan.details, view, names=[one.name for _, one in chosen])
     if not is_whole:
         session.exit_code = ExitCode.DEGRADED
+
+
+def _chosen(found: _Directories, names: list[str]) -> _Directories:
+    """Return the named directories or, without names, all that are no longer needed."""
+    if not names:
+        return [(at, one) for at, one in found if one.kept is None]
+    if absent := sorted(set(names) - {one.name for _, one in found}):
+        raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint=see("retired list"))
+    return [(at, one) for at, one in found if one.name in names]
+
+
+def _plan(cluster: str, chosen: _Directories, kept: list[str], rules: list[Finding]) -> Plan:
+    return Plan(
+        name="remove_retired",
+        what=f"delete {_amount(chosen)} in cluster {printable(cluster)}",
+        cluster=cluster,
+        tier=Effect(deleted=len(chosen)).tier,
+        has_work=bool(chosen),
+        findings=rules if chosen else (),
+        steps=[*(f"node {at}: delete {printable(one.name)}" for at, one in chosen), *kept],
+        details={"items": _items(chosen)},
+    )
+
+
+def _amount(directories: _Directories) -> str:
+    count = len(directories)
+    size = human_bytes(sum(one.size_bytes for _, one in directories))
+    return f"{count} retired {by_count(count, 'directory', 'directories')} ({size})"
+
+
+def _not_needed(objections: list[str]) -> Finding:
+    return finding("not-needed", not objections, "; ".join(objections) or "not needed", "nothing needs it")
 
 
 def _rules(session: Session, observed: Observation) -> list[Finding]:
@@ -87,7 +107,8 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
     a directory.
     """
     absent = [f"node {at} {why}" for at, why in observed.absences.items() if at in observed.membership.voters]
-    absent += ["there is no leader"] * (observed.leader is None)
+    if observed.leader is None:
+        absent.append("there is no leader")
     up = finding("voters-up", not absent, "; ".join(absent) or "all are up", "a leader, and every voter", hint=see("doctor"))
     try:
         held = read_lock(session.client)  # an expired lock counts too, because its run may be resumed
@@ -99,7 +120,7 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
     return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]
 
 
-def _found(session: Session, observed: Observation, node: int | None) -> tuple[list[tuple[int, Retired]], bool]:
+def _found(session: Session, observed: Observation, node: int | None) -> tuple[_Directories, bool]:
     """Return the directories with their nodes, and whether every chosen node has listed its directories."""
     if node is not None:
         if (report := observed.report(node)) is None:
@@ -116,5 +137,5 @@ def _kept(node: int, one: Retired) -> str:
     return printable(f"node {node}: {one.name} is kept: {one.kept}")
 
 
-def _items(found: list[tuple[int, Retired]]) -> list[dict[str, object]]:
+def _items(found: _Directories) -> list[dict[str, object]]:
     return [{"node": at, **msgspec.structs.asdict(one)} for at, one in found]

@@ -49,7 +49,9 @@ def show(session: Session, file: _FileArgument) -> None:
     path, text, book = _load(session, file)
     view = [f"{book.name}: {book.about or 'no description'}", ""]
     view += [f"  --set {name}={entry.default or '…'}   {entry.about}" for name, entry in book.parameters.items()]
-    view += [*[""] * bool(book.parameters), Verbatim(text.rstrip())]
+    if book.parameters:
+        view.append("")
+    view.append(Verbatim(text.rstrip()))
     data = {"name": book.name, "about": book.about, "path": str(path), "sha256": digest_of(text), "text": text}
     session.output.show("runbook", data, view, names=[book.name])
 

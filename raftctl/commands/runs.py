@@ -44,7 +44,6 @@ from raftctl.text import printable
 
 _SETTLE_S: Final = 60.0
 """The longest time that a step itself waits for a leader."""
-_COLUMNS: Final = ("run", "command", "cluster", "node", "began")
 
 
 def complete_runs(incomplete: str) -> list[str]:
@@ -62,33 +61,41 @@ RunOrFileArgument = Annotated[
 
 def list_runs(session: Session) -> None:
     """List runs, newest first."""
-    items = [
-        {
-            "run": run.run_id,
-            "command": run.began.command or None,
-            "cluster": run.began.cluster or None,
-            "node": run.began.node,
-            "began": run.began_at,
-            "outcome": run.outcome,
-            "resumable": run.outcome in RESUMABLE and bool(run.records) and run.broken_at is None,
-            "intact": run.broken_at is None,
-        }
-        for run in read_runs()
-    ]
-    rows = [
-        [
-            *("-" if item[name] is None else str(item[name]) for name in _COLUMNS),
-            Cell(str(item["outcome"]), Tone.GOOD if item["outcome"] == "done" else Tone.WARN),
-            "intact" if item["intact"] else Cell("CHANGED", Tone.BAD),
-        ]
-        for item in items
-    ]
+    items = [_item(run) for run in read_runs()]
     if not items:
         session.output.note("no runs yet")
-    titles = (*(name.upper() for name in _COLUMNS), "OUTCOME", "JOURNAL")
-    columns = [Column(title, spare={"BEGAN": 2, "COMMAND": 1}.get(title, 0)) for title in titles]
-    view = [Table(columns, rows)] if items else []
+    columns = [
+        Column("RUN"),
+        Column("COMMAND", spare=1),
+        Column("CLUSTER"),
+        Column("NODE"),
+        Column("BEGAN", spare=2),
+        Column("OUTCOME"),
+        Column("JOURNAL"),
+    ]
+    view = [Table(columns, [_row(item) for item in items])] if items else []
     session.output.show_items("runs", items, view, names=[item["run"] for item in items])
+
+
+def _item(run: RunFile) -> dict[str, object]:
+    is_intact = run.broken_at is None
+    return {
+        "run": run.run_id,
+        "command": run.began.command or None,
+        "cluster": run.began.cluster or None,
+        "node": run.began.node,
+        "began": run.began_at,
+        "outcome": run.outcome,
+        "resumable": run.outcome in RESUMABLE and bool(run.records) and is_intact,
+        "intact": is_intact,
+    }
+
+
+def _row(item: dict[str, object]) -> list[Cell | str]:
+    texts = ["-" if item[name] is None else str(item[name]) for name in ("run", "command", "cluster", "node", "began")]
+    outcome = Cell(str(item["outcome"]), Tone.GOOD if item["outcome"] == "done" else Tone.WARN)
+    journal = "intact" if item["intact"] else Cell("CHANGED", Tone.BAD)
+    return [*texts, outcome, journal]
 
 
 def show(session: Session, run: RunArgument) -> None:
@@ -209,8 +216,10 @@ def _go_on(session: Session, run: str, *, undo: bool) -> None:
                 file.check_intact()
                 its.changes.run = file.run_id
                 runner.rehearse(its, file, undo=undo)
+        elif undo:
+            runner.abort(its, file.run_id)
         else:
-            (runner.abort if undo else runner.resume)(its, file.run_id)
+            runner.resume(its, file.run_id)
         session.exit_code = its.exit_code
 
 
@@ -244,6 +253,8 @@ def _its_session(session: Session, file: RunFile) -> Session:
     """
     context = file.began.context
     flags = session.flags
-    if flags.context or flags.endpoint or context not in read_config().contexts or context == session.settings.context_name:
+    if flags.context or flags.endpoint:
+        return session
+    if context not in read_config().contexts or context == session.settings.context_name:
         return session
     return Session(flags.but(context=str(context)))

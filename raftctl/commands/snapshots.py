@@ -12,15 +12,15 @@ def list_snapshots(session: Session) -> None:
     """List the latest snapshot of each node."""
     observed = session.client.observe()
     items = [_item(node) for node in observed.nodes]
-    rows: list[list[Cell | str]] = []
-    for node, item in zip(observed.nodes, items, strict=True):
-        shown = map(
-            _shown, (node.status and node.status.snapshot, item["entries_since"], item["log_begins"], item["state_bytes"])
-        )
-        note = Cell(str(item["error"]), Tone.BAD) if item["error"] else "in progress" if item["building"] else ""
-        rows.append([_shown(item["node"]), *shown, note])
-    columns = [Column("NODE", right=True), Column("SNAPSHOT"), Column("ENTRIES SINCE", right=True)]
-    columns += [Column("LOG BEGINS", right=True), Column("STATE BYTES", right=True), Column("NOTE")]
+    rows = [_row(node, item) for node, item in zip(observed.nodes, items, strict=True)]
+    columns = [
+        Column("NODE", right=True),
+        Column("SNAPSHOT"),
+        Column("ENTRIES SINCE", right=True),
+        Column("LOG BEGINS", right=True),
+        Column("STATE BYTES", right=True),
+        Column("NOTE"),
+    ]
     names = [item["last_log_id"] for item in items if item["last_log_id"] is not None]
     session.output.show_items("snapshots", items, [Table(columns, rows)], names=names)
     if not observed.statuses:
@@ -44,5 +44,10 @@ def _item(node: NodeReport) -> dict[str, object]:
     }
 
 
-def _shown(value: object) -> str:
-    return "-" if value is None else str(value)
+def _row(node: NodeReport, item: dict[str, object]) -> list[Cell | str]:
+    snapshot = None if node.status is None else node.status.snapshot
+    values = [item["node"], snapshot, item["entries_since"], item["log_begins"], item["state_bytes"]]
+    cells = ["-" if value is None else str(value) for value in values]
+    if item["error"]:
+        return [*cells, Cell(str(item["error"]), Tone.BAD)]
+    return [*cells, "in progress" if item["building"] else ""]

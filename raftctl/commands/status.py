@@ -38,7 +38,7 @@ def status(
 ) -> None:
     """Show every node, its log position and its problems."""
     if all_contexts:
-        _show_all(session, is_alone=not watch)
+        _show_all(session, repeats=watch)
         return
     if not watch:
         observed = session.client.observe()
@@ -123,7 +123,7 @@ def health(
     Exit codes: 0 healthy, 4 no node answers, 10 degraded, 11 no quorum.
     """
     if all_contexts:
-        _show_all(session, is_alone=not wait)
+        _show_all(session, repeats=wait)
         return
     observed, verdict = _judge(session)
     while wait and verdict.condition is not Condition.OK and session.deadline.again(every_s=0.2):
@@ -131,31 +131,41 @@ def health(
         if seen is not observed:
             observed = seen
             verdict = health_of(seen, *_backup_check(session, seen))
-    quorum = observed.quorum
+    _show_health(session, observed, verdict)
+    session.exit_code = EXIT_OF[verdict.condition]
+    if wait and verdict.condition is not Condition.OK:
+        waited_s = session.timeout_s
+        late = f"the cluster did not become healthy within {waited_s:g} s"
+        session.output.note(late if waited_s else "the cluster is not healthy (polled once: --timeout 0)")
+    if not observed.statuses:
+        _check_not_denied(observed)
+
+
+def _show_health(session: Session, observed: Observation, verdict: Health) -> None:
     checks = [
         {"name": check.name, "condition": check.condition.value, "measured": check.measured} for check in verdict.checks
     ]
     data = {
         "cluster": observed.cluster or None,
         "condition": verdict.condition.value,
-        "failure_tolerance": quorum.tolerance,
+        "failure_tolerance": observed.quorum.tolerance,
         "checks": checks,
     }
     line = session.output.prose(cluster.headline(observed)) if observed.statuses else cluster.no_status_headline(observed)
     view: list[Table | str] = [line] if session.flags.quiet else [line, "", cluster.health_table(verdict)]
     session.output.show("health", data, view, items=checks, names=[verdict.condition.value])
-    session.exit_code = EXIT_OF[verdict.condition]
-    if wait and verdict.condition is not Condition.OK:
-        waited_s = session.timeout_s
-        late = f"the cluster did not become healthy within {waited_s:g} s"
-        session.output.note(late if waited_s else "the cluster is not healthy (polled once: --timeout 0)")
-    denials = [node.error for node in observed.nodes if node.error and node.error.code in {"unauthorized", "forbidden"}]
-    if denials and not observed.statuses:
-        raise CtlError(denials[0].code, denials[0].detail, hint=denials[0].hint if observed.is_etcd else CREDENTIALS_HINT)
 
 
-def _show_all(session: Session, *, is_alone: bool) -> None:
-    if not is_alone:
+def _check_not_denied(observed: Observation) -> None:
+    """Raise the error of the first node that has refused the credentials."""
+    for node in observed.nodes:
+        error = node.error
+        if error and error.code in {"unauthorized", "forbidden"}:
+            raise CtlError(error.code, error.detail, hint=error.hint if observed.is_etcd else CREDENTIALS_HINT)
+
+
+def _show_all(session: Session, *, repeats: bool) -> None:
+    if repeats:
         raise usage(
             "--all-contexts cannot be combined with --watch or --wait", "to repeat the command, run it under watch(1)"
         )

@@ -59,23 +59,30 @@ def support_bundle(
     parts = dict(_parts(session, observed, missing))
     nodes = [status.node_id for status in observed.statuses]
     manifest = {"raftctl": __version__, "taken_at": now(), "nodes": nodes, "files": sorted(parts), "missing": missing}
-    packed = io.BytesIO()
-    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
-        for name, part in {"manifest.json": manifest, **parts}.items():
-            data = part if isinstance(part, bytes) else f"{as_text(with_advice(part, Advice))}\n".encode()
-            member = tarfile.TarInfo(f"{folder}/{name}")
-            member.size, member.mtime = len(data), int(time.time())
-            archive.addfile(member, io.BytesIO(data))
+    archive = _archive(folder, {"manifest.json": manifest, **parts})
     if not is_piped:
-        write([NewFile(path, packed.getvalue())], hint=_OTHER_NAME, dry_run=session.flags.dry_run)
+        write([NewFile(path, archive)], hint=_OTHER_NAME, dry_run=session.flags.dry_run)
     for sentence in missing:
         session.output.warn(sentence)
     if is_piped and not session.flags.dry_run:
-        session.output.raw(packed.getvalue())
+        session.output.raw(archive)
         return
-    contents = f"{counted(len(parts) + 1, 'file')}, {human_bytes(packed.tell())}, from {node_list(nodes)}"
+    contents = f"{counted(len(parts) + 1, 'file')}, {human_bytes(len(archive))}, from {node_list(nodes)}"
     line = f"{'would write' if session.flags.dry_run else 'written:'} {printable(str(path))} ({contents})"
     session.output.show("support-bundle", {"file": str(path), **manifest}, [session.output.prose(line)], names=[path])
+
+
+def _archive(folder: str, parts: Mapping[str, object]) -> bytes:
+    """Return a compressed tar file with the parts in one directory. A part that is not bytes is written as JSON."""
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w:gz") as archive:
+        for name, part in parts.items():
+            data = part if isinstance(part, bytes) else f"{as_text(with_advice(part, Advice))}\n".encode()
+            member = tarfile.TarInfo(f"{folder}/{name}")
+            member.size = len(data)
+            member.mtime = int(time.time())
+            archive.addfile(member, io.BytesIO(data))
+    return packed.getvalue()
 
 
 def _without_keys(log: AuditLines) -> AuditLines:
@@ -91,7 +98,7 @@ def _parts(session: Session, observed: Observation, missing: list[str]) -> Itera
     yield "status.json", cluster_data(observed)
     session.deadline.restart()
     yield "doctor.json", diagnosis(session)
-    missing += Reports(observed, "report", lambda _nodes: {}).missing
+    missing += Reports(observed, "report", lambda _nodes: {}).missing  # the nodes that do not answer at all
     if observed.is_etcd:
         missing.append("etcd reports no history and no settings; its metrics are at /metrics of each member")
         return

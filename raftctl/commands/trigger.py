@@ -50,14 +50,17 @@ def elect(
         _elect_on_etcd(session, node, force=force, campaigns=pre_vote is False)
         return
     observed = session.observe(full_timeout_for=[node] if node else ())
-    replaces = force or (not pre_vote and observed.leader is not None and is_interactive(session.settings))
+    offers_to_replace = not pre_vote and observed.leader is not None and is_interactive(session.settings)
+    replaces = force or offers_to_replace
     chosen = node or by_default(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)
     elif chosen in observed.drained:
         session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
-    is_raw = pre_vote is False
-    plan = partial(election.elect, session, node=chosen, pre_vote=not (replaces or is_raw), hands_over=not is_raw)
+    campaigns_at_once = pre_vote is False
+    plan = partial(
+        election.elect, session, node=chosen, pre_vote=not (replaces or campaigns_at_once), hands_over=not campaigns_at_once
+    )
     perform(session, [settled_plan(session, partial(session.observe, full_timeout_for=[chosen]), plan, first=observed)])
 
 
@@ -212,13 +215,24 @@ def _perform_on_all(
     later = _again(session, later)
     chosen = {one.node for one in actions}
     left_out = [one for one in triggers.left_out(observed, later) if one.node not in chosen]
-    absent = [one for one in actions if one.node is not None and not observed.is_up(one.node)]
-    refused = {one.node: found.measured for one in absent for found in one.findings if found.verdict.refuses}
+    refused = _refusals_of_absent(observed, actions)
     if not strict and len(refused) < len(actions):
         actions = [one for one in actions if one.node not in refused]
         members = observed.membership.members
         left_out += [LeftOut(node, refused[node], later.with_options(node=node)) for node in members if node in refused]
     perform_on_fit(session, actions, left_out, later, strict=strict)
+
+
+def _refusals_of_absent(observed: Observation, actions: Sequence[Action]) -> dict[int, str]:
+    """Return why the action of a node is refused, for the nodes that are not up."""
+    refused = {}
+    for action in actions:
+        if action.node is None or observed.is_up(action.node):
+            continue
+        for found in action.findings:
+            if found.verdict.refuses:
+                refused[action.node] = found.measured
+    return refused
 
 
 def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
@@ -231,8 +245,10 @@ def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Ob
             runs.
     """
     if not everywhere:
-        observed = session.observe_with_leader() if node is None else session.observe(full_timeout_for=[node])
-        return observed, [node or by_default(session, observed, _leader(observed))]
+        if node is not None:
+            return session.observe(full_timeout_for=[node]), [node]
+        observed = session.observe_with_leader()
+        return observed, [by_default(session, observed, _leader(observed))]
     observed = session.observe(full_timeout_for=ALL_NODES)
     if node is not None:
         raise usage("--node and --all are mutually exclusive")

@@ -9,6 +9,7 @@ from raftctl.advice import see
 from raftctl.client.event_watch import KINDS, Event, Watch, sentence
 from raftctl.client.replies import converted
 from raftctl.cluster.node_hints import Hinted
+from raftctl.cluster.observation import Observation
 from raftctl.commands.options import OnlyNodeOption, option
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
@@ -45,12 +46,9 @@ def watch(
         deadline = time.monotonic() + for_s
         session.deadline.begin(for_s, "--for")
     observed = session.observe()
-    known = [report.node_id for report in observed.nodes if report.node_id is not None and report.management]
-    if node is not None and node not in known:
-        message = f"there is no node {node}; known nodes: {', '.join(map(str, known))}"
-        raise CtlError("node_not_found", message, hint=see("nodes"))
+    nodes = _nodes_to_watch(observed, node)
     following = Watch(client)
-    for one in [node] if node is not None else known:
+    for one in nodes:
         following.listen_to(one)
     shown = 0
     try:
@@ -67,6 +65,16 @@ def watch(
         following.close()
 
 
+def _nodes_to_watch(observed: Observation, node: int | None) -> list[int]:
+    known = [report.node_id for report in observed.nodes if report.node_id is not None and report.management]
+    if node is None:
+        return known
+    if node not in known:
+        message = f"there is no node {node}; known nodes: {', '.join(map(str, known))}"
+        raise CtlError("node_not_found", message, hint=see("nodes"))
+    return [node]
+
+
 def _show(session: Session, event: Event) -> None:
     tones = {"leader": Tone.STRONG, "alarm": Tone.BAD, "connection": Tone.WARN, "status": Tone.DIM}
     output = session.output
@@ -76,6 +84,7 @@ def _show(session: Session, event: Event) -> None:
     if event.kind == "alarm" and fields.get("hint"):
         fields["hint"] = converted(fields, Hinted, f"node {event.node}").advice
         fields.pop("hint_steps", None)  # `hint_commands` has the same commands, with the options of the cluster
-        line += printable(f" (fix: {output.aim(fields['hint'])!s})") if fields.get("raised", True) else ""
+        if fields.get("raised", True):
+            line += printable(f" (fix: {output.aim(fields['hint'])!s})")
     data = {"node": event.node, "event": event.kind, "id": event.event_id, "data": fields}
     output.show_one_of_many("event", data, output.line(line, tones.get(event.kind, Tone.PLAIN)), name=event.kind)
