@@ -96,14 +96,21 @@ class Command:
         """The argument list, beginning with the program."""
         arguments = [str(one) for one in self.arguments]
         options = _words(self.options)
-        is_ambiguous = any(one.startswith("-") and one != "-" for one in arguments)
-        options_first = is_ambiguous or "config" in self.options
-        rest = [*options, *["--"] * is_ambiguous, *arguments] if options_first else [*arguments, *options]
+        if any(one.startswith("-") and one != "-" for one in arguments):  # an argument would be taken for an option
+            rest = [*options, "--", *arguments]
+        elif "config" in self.options:
+            rest = [*options, *arguments]
+        else:
+            rest = [*arguments, *options]
         return [*self.program.split(), *_words(self.cluster_options), *self.path.split(), *rest]
 
     def __str__(self) -> str:
-        line = " ".join(map(quoted, self.argv)) + (f" < {quoted(self.input_file)}" if self.input_file else "")
-        return f"{line} > {quoted(self.output_file)}" if self.output_file else line
+        line = " ".join(map(quoted, self.argv))
+        if self.input_file:
+            line += f" < {quoted(self.input_file)}"
+        if self.output_file:
+            line += f" > {quoted(self.output_file)}"
+        return line
 
     def __repr__(self) -> str:
         return f"<{self!s}>"
@@ -170,7 +177,8 @@ class Advice:
         steps: list[Step] = []
         for before, part in zip((None, *parts), parts, strict=False):
             if isinstance(part, Command):
-                steps.append(Step(steps.pop().text if before and isinstance(before, str) else "", part))
+                introduction = steps.pop().text if before and isinstance(before, str) else ""
+                steps.append(Step(introduction, part))
             elif isinstance(part, Advice):
                 steps += part.steps
             elif part:

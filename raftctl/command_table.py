@@ -520,8 +520,12 @@ def panel_of(path: str) -> str | None:
 def example_of(path: str, *, on_etcd: bool = False) -> str:
     """Return the command line that the help shows as an example. The text is empty for a group without an example."""
     row = COMMANDS.get(path, Entry())
-    arguments = (on_etcd and row.etcd and row.etcd.example) or row.example
-    return f"raftctl {PREFERRED.get(path, path)} {arguments}".rstrip() if arguments or row.function else ""
+    arguments = row.example
+    if on_etcd and row.etcd is not None:
+        arguments = row.etcd.example or row.example
+    if not arguments and not row.function:
+        return ""
+    return f"raftctl {PREFERRED.get(path, path)} {arguments}".rstrip()
 
 
 def reaches_cluster(path: str) -> bool:

@@ -99,7 +99,7 @@ class Deadline:
                 gets `most_s`.
         """
         if self.seconds <= 0.0:
-            return most_s * is_needed
+            return most_s if is_needed else 0.0
         return min(most_s, max(self.left_s / 2, self.left_s - _TO_ANSWER_S))
 
     @contextmanager

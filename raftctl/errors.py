@@ -161,7 +161,8 @@ class CtlError(Exception):
         leader: tuple[int, str | None] | None = None,
         measured: Mapping[str, object] | None = None,
     ) -> None:
-        self.summary, self.reasons = without_passwords(message), tuple(map(without_passwords, reasons))
+        self.summary = without_passwords(message)
+        self.reasons = tuple(map(without_passwords, reasons))
         super().__init__(self.message)
         self.code = code
         self.unchanged = unchanged

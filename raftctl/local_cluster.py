@@ -225,7 +225,8 @@ class Sandbox:
                     env=without_secrets(),
                 )
             node = self.state.nodes[number]
-            node.pid, node.began = process.pid, _began(process.pid) or 0
+            node.pid = process.pid
+            node.began = _began(process.pid) or 0
         return True
 
     def _adopted(self, number: int) -> bool:
@@ -242,19 +243,20 @@ class Sandbox:
         if os.fsencode(self._config(number)) not in arguments:
             return False
         with self._editing(number) as node:
-            node.pid, node.began = pid, _began(pid) or 0
+            node.pid = pid
+            node.began = _began(pid) or 0
         return self.running(number)
 
     def stop(self, number: int) -> bool:
         """Stop the process of a node with SIGTERM, then with SIGKILL. Return whether SIGTERM was enough."""
-        in_order = True
+        was_graceful = True
         if not self.running(number):
             self._adopted(number)
         node = self.state.nodes[number]
         for how in (signal.SIGTERM, signal.SIGKILL):
             again = poll(_STOP_S, every_s=0.05)
             if self.running(number):
-                in_order = how is signal.SIGTERM
+                was_graceful = how is signal.SIGTERM
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(node.pid, how)
             while self.running(number) and again():
@@ -264,7 +266,7 @@ class Sandbox:
         with self._editing(number) as saved:
             if saved.pid == node.pid:  # otherwise the node was started again meanwhile
                 saved.pid = saved.began = 0
-        return in_order
+        return was_graceful
 
     def wipe(self, number: int, recover_until: LogId, reason: str, expect_boot: int | None = None) -> str:
         """Wipe a stopped node, keeping its vote; return where the old data is kept.

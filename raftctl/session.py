@@ -54,6 +54,11 @@ _UNKNOWN_CREDENTIAL: Final = Advice(
     "if yours was revoked, ask the cluster's admin for a new one",
 )
 _ANOTHER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
+_HINTS_OF_REFUSALS: Final[Mapping[str, Hint]] = {
+    "unauthorized": _UNKNOWN_CREDENTIAL,
+    "forbidden": CREDENTIALS_HINT,
+    "other_cluster": _ANOTHER,
+}
 
 
 class Session:
@@ -122,7 +127,8 @@ class Session:
         self.override_flags(context=name)
         earlier = self.output
         self.output = Output(self.settings)
-        self.output.reports_change, self.output.warnings = earlier.reports_change, earlier.warnings
+        self.output.reports_change = earlier.reports_change
+        self.output.warnings = earlier.warnings
 
     @property
     def tls_files(self) -> Tls:
@@ -152,10 +158,13 @@ class Session:
         self._fall_back_to_directory()
         self._fall_back_to_plaintext()
         found = self.ports_of_bare_hosts()
-        endpoints = self.settings.endpoints = tuple(one for url in self.settings.endpoints for one in found.get(url, [url]))
-        entry = self.settings.context if self.settings.endpoints_are_of_context else None
-        context, named = (None, None) if entry is None else (self.settings.context_name, entry.cluster_id)
-        return self._client(endpoints, ClusterIdentity(context, named, self.flags.confirm, self.output.note))
+        self.settings.endpoints = tuple(one for url in self.settings.endpoints for one in found.get(url, [url]))
+        context = cluster_id = None
+        if self.settings.endpoints_are_of_context and self.settings.context is not None:
+            context = self.settings.context_name
+            cluster_id = self.settings.context.cluster_id
+        identity = ClusterIdentity(context, cluster_id, self.flags.confirm, self.output.note)
+        return self._client(self.settings.endpoints, identity)
 
     @property
     def engine(self) -> HttpClusterClient:
@@ -183,8 +192,10 @@ class Session:
         before = self.members_before_run
         if not before and self.changes.has_changed_members and self._first_seen:
             before = addresses_in(self._first_seen)
-        is_of_context = bool(before and name and self.settings.endpoints_are_of_context)
-        if not before or self.flags.dry_run or not (is_of_context or self.settings.cacert):
+        if not before or self.flags.dry_run:
+            return
+        is_of_context = bool(name) and self.settings.endpoints_are_of_context
+        if not is_of_context and not self.settings.cacert:
             return
         self.deadline.restart()
         try:
@@ -239,15 +250,17 @@ class Session:
         leader = observed.leader
         if name is None or entry is None or leader is None or not self.settings.endpoints_are_of_context:
             return
-        places = {host_and_port(node.management): node.status for node in observed.nodes}
-        reached = {
-            url: status
-            for url in self.settings.endpoints
-            if (status := places.get(host_and_port(url))) is not None and status.cluster_id == leader.cluster_id
-        }
-        if reached and not entry.cluster_id:
+        statuses = {host_and_port(node.management): node.status for node in observed.nodes}
+        reached = {}
+        for url in self.settings.endpoints:
+            status = statuses.get(host_and_port(url))
+            if status is not None and status.cluster_id == leader.cluster_id:
+                reached[url] = status
+        if not reached:
+            return
+        if not entry.cluster_id:
             ClusterIdentity(name, report=self.output.note).adopt(reached)
-        elif reached and entry.cluster_id != leader.cluster_id:
+        elif entry.cluster_id != leader.cluster_id:
             self.output.warn(
                 f"context {printable(name)} still names the old cluster",
                 f'write cluster-id = "{leader.cluster_id}" into {config_path()}',
@@ -347,7 +360,8 @@ class Session:
         observed = self.unless_cut_short(self.client.observe(full_timeout_for=full_timeout_for), last)
         if not observed.statuses:
             raise no_answer_error(observed)
-        self.seen, self._first_seen = observed, self._first_seen or observed
+        self.seen = observed
+        self._first_seen = self._first_seen or observed
         return observed
 
     def unless_cut_short(self, observed: Observation, last: Observation | None) -> Observation:
@@ -431,15 +445,20 @@ class Session:
         judged = None
         if not self.changes.has_changed and self.seen is not None and error.exit_code is ExitCode.REFUSED:
             judged = workable(self.seen, error.hint)
-        elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and (name := context_with(self.settings)):
-            error.add_hint(
-                f"with --endpoint, the credentials of context {name} are not used", f"to use them, add -c {name}", first=True
-            )
-        elif self.seen is None and error.exit_code in _WITHOUT_ACCESS and reaches_cluster(self.command):
-            error.add_hint(hint_after_failure(self.settings))
+        elif self.seen is None and error.exit_code in _WITHOUT_ACCESS:
+            self._add_hint_of_credentials(error)
         if error.code == "unreachable" and (pod := self._pod_of_endpoints()):
             error.add_hint("to see whether the pods run", pod.kubectl("get", "pods"), first=True)
         self.output.error(error, judged, after_change=self.changes.has_changed)
+
+    def _add_hint_of_credentials(self, error: CtlError) -> None:
+        """Say which credentials were used, or were not, in a command that has reached no node."""
+        if name := context_with(self.settings):
+            error.add_hint(
+                f"with --endpoint, the credentials of context {name} are not used", f"to use them, add -c {name}", first=True
+            )
+        elif reaches_cluster(self.command):
+            error.add_hint(hint_after_failure(self.settings))
 
     def _pod_of_endpoints(self) -> Pod | None:
         try:
@@ -459,24 +478,29 @@ def _of_engine(client: ClusterClient) -> HttpClusterClient:
 
 
 def no_answer_error(observed: Observation) -> CtlError:
-    """Return the error for a cluster of which no node answered. A rejected token is reported as
-    such.
-    """
+    """Return the error for a cluster of which no node answered. A rejected token is reported as such."""
     errors = [node.error for node in observed.nodes if node.error]
-    details = [f"{node.management} " * node.is_misplaced + node.error.detail for node in observed.nodes if node.error]
-    codes = ["other_cluster" if error.code == SUPERSEDED else error.code for error in errors]
-    unreached = {"unreachable", "not_an_endpoint", "other_cluster", NO_TIME}
-    refused = next((code for code in codes if code not in unreached), None)
-    if refused is None and set(codes) == {"other_cluster"}:
-        refused = "other_cluster"
-    if refused is not None:
-        hints: dict[str, Hint] = {
-            "unauthorized": _UNKNOWN_CREDENTIAL,
-            "forbidden": CREDENTIALS_HINT,
-            "other_cluster": _ANOTHER,
-        }
-        own = next((error.hint for error in errors if error.code == refused), "")
-        hint = own if observed.is_etcd else hints.get(refused, own)
-        return CtlError(refused, "; ".join(dict.fromkeys(details)), hint=hint)
-    reasons = [(error.detail, error.hint) for error in errors]
-    return no_node_answers(reasons, check_with=Command("context list"))
+    code = _code_of_refusal([error.code for error in errors])
+    if code is None:
+        return no_node_answers([(error.detail, error.hint) for error in errors], check_with=Command("context list"))
+    details = [
+        f"{node.management} {node.error.detail}" if node.is_misplaced else node.error.detail
+        for node in observed.nodes
+        if node.error
+    ]
+    hint: Hint = next((error.hint for error in errors if error.code == code), "")
+    if not observed.is_etcd:
+        hint = _HINTS_OF_REFUSALS.get(code, hint)
+    return CtlError(code, "; ".join(dict.fromkeys(details)), hint=hint)
+
+
+def _code_of_refusal(codes: Sequence[str]) -> str | None:
+    """Return the code with which the nodes refused a poll, or None if they merely were not reached.
+
+    Another cluster counts as a refusal only if it answers at every endpoint.
+    """
+    of_other_cluster = {"other_cluster", SUPERSEDED}
+    if codes and of_other_cluster.issuperset(codes):
+        return "other_cluster"
+    unreached = {"unreachable", "not_an_endpoint", NO_TIME, *of_other_cluster}
+    return next((code for code in codes if code not in unreached), None)
