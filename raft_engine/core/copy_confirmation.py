@@ -51,6 +51,7 @@ availability, but loses no data.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import chain
 
 import msgspec
 
@@ -100,7 +101,8 @@ def _in_force(known: Known, answers: Mapping[PeerId, Recollection]) -> list[Memb
     """Return the newest configuration that is known to be committed, and all later configurations."""
     pairs = [known, *((answer.committed_membership, answer.membership) for answer in answers.values())]
     newest = max((committed for committed, _ in pairs), key=lambda stored: stored.log_id)
-    return [newest.membership, *(stored.membership for pair in pairs for stored in pair if stored.log_id > newest.log_id)]
+    later = [stored.membership for stored in chain.from_iterable(pairs) if stored.log_id > newest.log_id]
+    return [newest.membership, *later]
 
 
 def _is_replaced(me: PeerId, in_force: Sequence[Membership]) -> bool:
@@ -130,34 +132,52 @@ def judge(
         was_running: Whether the copy may have been taken from a running node. If not, the node had
             been shut down cleanly.
     """
+    if outdated := _why_outdated(me, known, lineage, answers, was_running=was_running):
+        return Verdict(outdated=outdated)
+    if waits_for := _what_is_missing(me, known, lineage, answers, was_running=was_running):
+        return Verdict(waits_for=waits_for)
+    return Verdict(hard_state=_take_over(me, hard_state, last, answers))
+
+
+def _why_outdated(
+    me: PeerId, known: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
+) -> str:
+    """Return why this copy must never participate, or "" if no answer shows that."""
     for peer, answer in sorted(answers.items()):
-        is_sure = answer.copied in _trusted(was_running)
         newest = answer.took_part or answer.known
-        outdated = is_sure and newest is not None and why_not_descended(lineage, newest, me.node_id)
-        if outdated:
-            return Verdict(outdated=f"node {peer.node_id} reports: {outdated}")
-    asked = voters_to_ask(me, known, answers)
+        if newest is None or answer.copied not in _trusted(was_running):
+            continue
+        if why := why_not_descended(lineage, newest, me.node_id):
+            return f"node {peer.node_id} reports: {why}"
     if _is_replaced(me, _in_force(known, answers)):
-        return Verdict(outdated=f"the cluster has another incarnation of node {me.node_id}")
+        return f"the cluster has another incarnation of node {me.node_id}"
+    return ""
+
+
+def _what_is_missing(
+    me: PeerId, known: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
+) -> str:
+    """Return what the node must still wait for, or "" if the answers suffice."""
+    asked = voters_to_ask(me, known, answers)
     silent = sorted(peer.node_id for peer in asked - answers.keys())
     if silent:
-        return Verdict(waits_for=f"an answer from {_nodes(silent)}")
+        return f"an answer from {_nodes(silent)}"
     followed = {answers[peer].vote.node_id for peer in asked} - {me.node_id, NOBODY}
     counted = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed}
     unsure = [peer.node_id for peer, answer in sorted(counted.items()) if answer.copied not in _trusted(was_running)]
     if unsure:
-        return Verdict(waits_for=f"{_nodes(unsure)} (also on a copied directory)")
+        return f"{_nodes(unsure)} (also on a copied directory)"
     unaware = [peer.node_id for peer in sorted(asked) if answers[peer].known != lineage[0]]
     if unaware:
         # They may still count an earlier process of this node, and its answers.
-        return Verdict(waits_for=f"{_nodes(unaware)} to connect to it at its address")
+        return f"{_nodes(unaware)} to connect to it at its address"
     unheard = sorted(followed - {peer.node_id for peer in counted})
     if unheard:
-        return Verdict(waits_for=f"{_nodes(unheard)}, which the others follow, to stop leading")
+        return f"{_nodes(unheard)}, which the others follow, to stop leading"
     terms = {answer.vote.term for answer in counted.values()}
     if was_running and len(terms) > 1:
-        return Verdict(waits_for="the other voters to agree on a term")
-    return Verdict(hard_state=_take_over(me, hard_state, last, answers))
+        return "the other voters to agree on a term"
+    return ""
 
 
 def _trusted(was_running: bool) -> set[str]:
@@ -181,4 +201,5 @@ def _take_over(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId
 
 
 def _nodes(numbers: Sequence[int]) -> str:
-    return f"node{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
+    noun = "nodes" if len(numbers) > 1 else "node"
+    return f"{noun} {', '.join(map(str, numbers))}"

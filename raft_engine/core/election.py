@@ -144,7 +144,8 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
         candidate.refused.clear()
         _ask(state, candidate, out)
         _count(state, candidate, now, out)
-    if state.leader is not None or now < (candidate.deadline if candidate is not None else state.election_deadline):
+    deadline = state.election_deadline if candidate is None else candidate.deadline
+    if state.leader is not None or now < deadline:
         return
     state.known_leader = state.outgoing_leader = None
     state.seen_greater_log = False
@@ -153,7 +154,8 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
         drop_candidacy(state, RefusalCode.ELECTION_LOST, "the round ended without a majority", out)
     state.election_deadline = now + state.election_timeout()
     if state.flags.enable_elect and why_not_campaign(state) is None:
-        campaign(state, now, out, pre_vote=state.flags.enable_pre_vote and state.membership.voters() != {state.me})
+        is_only_voter = state.membership.voters() == {state.me}
+        campaign(state, now, out, pre_vote=state.flags.enable_pre_vote and not is_only_voter)
 
 
 def on_leader_lost(state: RaftState, peer: PeerId, now: Millis) -> None:
@@ -220,7 +222,13 @@ def on_vote_request(state: RaftState, sender: PeerId, request: VoteRequest, now:
         if wanted != state.vote:
             save(state, wanted, out)
     response = VoteResponse(
-        request.term, request.pre_vote, granted, state.vote, state.log.last, reason, state.known_leader or state.vote.node_id
+        term=request.term,
+        pre_vote=request.pre_vote,
+        granted=granted,
+        vote=state.vote,
+        last_log_id=state.log.last,
+        reason=reason,
+        leader=state.known_leader or state.vote.node_id,
     )
     state.when_flushed(SendWhenFlushed(sender, response))
 
@@ -281,20 +289,24 @@ def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox
         else:
             _establish(state, candidate, now, out)
     elif is_lost(configs, refused):
-        state.is_removed = is_lost(configs, {peer for peer, reason in candidate.refused.items() if reason == "removed"})
-        drop_candidacy(state, RefusalCode.ELECTION_LOST, f"a majority refused term {candidate.term}", out)
-        # A voter with more entries goes first: wait one longest timeout more (openraft: smaller-log
-        # timeout).
-        penalty = state.config.election_timeout_max_ms if state.seen_greater_log else 0
-        state.seen_greater_log = False
-        if state.is_removed:
-            penalty = state.config.election_timeout_max_ms * REMOVED_FACTOR
-            out.report(
-                "removed", "the other voters report that this node is no longer a member", state.me.node_id, warning=True
-            )
-        state.election_deadline = now + state.election_timeout() + penalty
+        _lose(state, candidate, now, out)
     elif "lease" in candidate.refused.values() and candidate.ask_at is None:
         _ask_again(state, candidate, now)
+
+
+def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+    """End a round that a majority has refused, and set the time of the next one."""
+    report_removal = {peer for peer, reason in candidate.refused.items() if reason == "removed"}
+    state.is_removed = is_lost(state.membership.configs, report_removal)
+    drop_candidacy(state, RefusalCode.ELECTION_LOST, f"a majority refused term {candidate.term}", out)
+    # A voter with more entries goes first: wait one longest timeout more (openraft: smaller-log
+    # timeout).
+    penalty = state.config.election_timeout_max_ms if state.seen_greater_log else 0
+    state.seen_greater_log = False
+    if state.is_removed:
+        penalty = state.config.election_timeout_max_ms * REMOVED_FACTOR
+        out.report("removed", "the other voters report that this node is no longer a member", state.me.node_id, warning=True)
+    state.election_deadline = now + state.election_timeout() + penalty
 
 
 def _ask_again(state: RaftState, candidate: CandidateState, now: Millis) -> None:

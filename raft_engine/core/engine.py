@@ -229,7 +229,7 @@ class Engine:
             snapshotting.by_policy(state, now, out)
             purging.by_policy(state, now, out)
         elif isinstance(event, SnapshotChunkStored):
-            following.on_snapshot_chunk_stored(state, event, out)
+            following.on_snapshot_chunk_stored(state, event)
         elif isinstance(event, SnapshotInstalled):
             following.on_snapshot_installed(state, event, out)
             snapshotting.resume(state, now, out)

@@ -48,15 +48,32 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
         lengthen_rounds(state, request.vote.term)  # this node may have given up on that leader too soon
         # The refusal names no session, because the sender may lead again by now and have a new
         # session with the same number.
-        refusal = AppendResponse(state.vote, 0, False, request.round, False, BEFORE_LOG, request.prev, state.log.last)
+        refusal = AppendResponse(
+            vote=state.vote,
+            session=0,
+            check=False,
+            round=request.round,
+            accepted=False,
+            matching=BEFORE_LOG,
+            conflict=request.prev,
+            last=state.log.last,
+        )
         state.when_flushed(SendWhenFlushed(sender, refusal))
         return
     prev = request.prev
     # Purged entries are committed, so they agree with the log of every leader.
     if prev.index >= state.log.purged.index and not state.log.has(prev):
         check_own_entries(state, sender, prev)
-        last = state.log.last_at_or_below(prev.index, prev.term)
-        conflict = AppendResponse(state.vote, request.session, request.check, request.round, False, BEFORE_LOG, prev, last)
+        conflict = AppendResponse(
+            vote=state.vote,
+            session=request.session,
+            check=request.check,
+            round=request.round,
+            accepted=False,
+            matching=BEFORE_LOG,
+            conflict=prev,
+            last=state.log.last_at_or_below(prev.index, prev.term),
+        )
         if request.check:
             recover_upto(state, prev, "its log lacks entries that it had acknowledged", out)
             state.when_flushed(SendWhenFlushed(sender, conflict))
@@ -69,7 +86,15 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
     if not request.wants_answer:
         return
     accepted = AppendResponse(
-        state.vote, request.session, request.check, request.round, True, matching, BEFORE_LOG, state.log.last, state.fitness
+        state.vote,
+        request.session,
+        request.check,
+        request.round,
+        True,  # accepted
+        matching,
+        BEFORE_LOG,  # no conflict
+        state.log.last,
+        state.fitness,
     )
     _answer(state, sender, accepted, out)
 
@@ -151,7 +176,7 @@ def _answer(state: RaftState, sender: PeerId, response: AppendResponse, out: Out
 def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, now: Millis, out: Outbox) -> None:
     """Store a chunk of a snapshot from the leader."""
     if not _follow(state, sender, chunk.vote, now, out):
-        _answer_chunk(state, sender, 0, chunk.round, chunk.meta, 0, out, installed=False)
+        _answer_chunk(state, sender, session=0, round_=chunk.round, meta=chunk.meta, next_offset=0, installed=False)
         return
     if chunk.meta.last_log_id.term > chunk.vote.term:
         # Such a snapshot cannot exist. If it were installed, the log would be later than every vote
@@ -159,17 +184,17 @@ def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, no
         out.report("snapshot_refused", f"{chunk.meta.last_log_id} is later than term {chunk.vote.term}", warning=True)
         return
     if chunk.meta.last_log_id.index <= state.committed:
-        _answer_chunk(state, sender, chunk.session, chunk.round, chunk.meta, chunk.meta.size_bytes, out, installed=True)
+        _answer_chunk(state, sender, chunk.session, chunk.round, chunk.meta, chunk.meta.size_bytes, installed=True)
     elif state.installing is None:
         out.push(StoreSnapshotChunk(sender, chunk))
 
 
-def on_snapshot_chunk_stored(state: RaftState, event: SnapshotChunkStored, out: Outbox) -> None:
+def on_snapshot_chunk_stored(state: RaftState, event: SnapshotChunkStored) -> None:
     """Answer the leader; install the snapshot when it is complete."""
     if not event.complete:
-        _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, out, installed=False)
+        _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, installed=False)
     elif event.meta.last_log_id.index <= state.committed:
-        _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, out, installed=True)
+        _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, installed=True)
     elif state.installing is None:
         state.installing = event.meta
         state.installing_for = (event.sender, event.session, event.round)
@@ -209,8 +234,9 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
     apply_ready(state, out)
     out.report("snapshot_installed", f"{upto}", state.me.node_id)
     if state.installing_for is not None:
-        (sender, session, round_), state.installing_for = state.installing_for, None
-        _answer_chunk(state, sender, session, round_, meta, meta.size_bytes, out, installed=True)
+        sender, session, round_ = state.installing_for
+        state.installing_for = None
+        _answer_chunk(state, sender, session, round_, meta, meta.size_bytes, installed=True)
 
 
 def _answer_chunk(
@@ -220,13 +246,17 @@ def _answer_chunk(
     round_: int,
     meta: SnapshotMeta,
     next_offset: int,
-    out: Outbox,
     *,
     installed: bool,
 ) -> None:
     """Send the answer when all writes so far are durable, because the answer acknowledges those writes."""
     response = SnapshotChunkResponse(
-        state.vote, session, round_, meta.snapshot_id, next_offset, installed, meta.last_log_id if installed else BEFORE_LOG
+        vote=state.vote,
+        session=session,
+        round=round_,
+        snapshot_id=meta.snapshot_id,
+        next_offset=next_offset,
+        installed=installed,
+        last_log_id=meta.last_log_id if installed else BEFORE_LOG,
     )
-    del out
     state.when_flushed(SendWhenFlushed(sender, response))

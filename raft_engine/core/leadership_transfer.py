@@ -103,19 +103,19 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
 def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
     """Ask the target to campaign once it holds every entry, and until then give it time."""
     leader = state.leader
-    transfer = leader.transfer if leader is not None else None
-    if leader is None or transfer is None or transfer.requested:
+    if leader is None or leader.transfer is None or leader.transfer.requested:
         return
+    transfer = leader.transfer
     progress = leader.progress.get(transfer.to)
+    if progress is None:
+        return
     best = None if transfer.is_named else best_successor(state, leader, now)
-    if progress is not None and best is not None and best.fitness < progress.fitness and is_ready(state, best, now):
+    if best is not None and best.fitness < progress.fitness and is_ready(state, best, now):
         # While it caught up, the target has reported that it is drained or damaged.
         progress = best
         transfer.to = best.peer
         if state.transfer_waiter is not None:
             state.transfer_waiter.to = best.peer.node_id
-    if progress is None:
-        return
     timeout_ms = float(state.config.election_timeout_max_ms)
     if progress.matching == state.log.last.index:
         round_trip_ms = min(progress.round_trips_ms, default=0.0)

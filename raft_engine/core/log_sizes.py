@@ -50,8 +50,10 @@ class LogSizes:
         """Add entries that end at `last`."""
         self.total += size
         upto = self._upto
-        if upto and self.total - (upto[-2] if len(upto) > 1 else self._purged) <= STEP_BYTES:
-            self._last[-1], upto[-1] = last, self.total
+        before_last_step = upto[-2] if len(upto) > 1 else self._purged
+        if upto and self.total - before_last_step <= STEP_BYTES:
+            self._last[-1] = last
+            upto[-1] = self.total
         else:
             self._last.append(last)
             upto.append(self.total)

@@ -42,12 +42,13 @@ def on_change_requested(state: RaftState, event: MembershipChangeRequested, now:
         out.respond(event.ticket, state.refuse_not_leader())
         return
     refusal = _why_not(state, leader, now)
-    target = None if refusal is not None else _plan(state, leader, event)
     if refusal is not None:
         out.respond(event.ticket, refusal)
-    elif isinstance(target, Refusal):
+        return
+    target = _plan(state, leader, event)
+    if isinstance(target, Refusal):
         out.respond(event.ticket, target)
-    elif target is None or target == state.membership:
+    elif target == state.membership:
         _wait_or_answer(state, leader, event, now, out)
     else:
         _append(state, target, now, out)
@@ -87,18 +88,16 @@ def _why_not(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | No
     return None
 
 
-def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequested) -> Membership | Refusal | None:
-    """Return the configuration to append first, which is joint if voters change. Return None if no
-    change is requested.
-    """
-    now = state.membership
-    learners = dict(now.learners)
-    nodes = dict(now.nodes)
+def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequested) -> Membership | Refusal:
+    """Return the configuration to append first, which is joint if voters change."""
+    present = state.membership
+    learners = dict(present.learners)
+    nodes = dict(present.nodes)
     for peer, address in event.add_learners.items():
         nodes[peer.node_id] = address
-        if not now.is_voter(peer):
+        if not present.is_voter(peer):
             learners[peer.node_id] = peer.incarnation
-    before = now.configs[-1]
+    before = present.configs[-1]
     unknown = _unknown(state, event, learners)
     if unknown is not None:
         return unknown
@@ -109,7 +108,8 @@ def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequeste
         learners |= {removed: before[removed] for removed in before.keys() - voters.keys()}
     gone = event.remove_learners | event.remove_members
     learners = {node: its for node, its in learners.items() if voters.get(node) != its and node not in gone}
-    return _membership((voters,) if voters == before else (before, voters), learners, nodes | event.set_addresses)
+    configs = (voters,) if voters == before else (before, voters)
+    return _membership(configs, learners, nodes | event.set_addresses)
 
 
 def _unknown(state: RaftState, event: MembershipChangeRequested, learners: VoterSet) -> Refusal | None:
@@ -219,9 +219,8 @@ def _answer(state: RaftState, leader: LeaderState, out: Outbox) -> None:
 
 def _caught_up(state: RaftState, leader: LeaderState, learners: dict[PeerId, NodeAddress]) -> bool:
     """Return whether `learners` are at line rate (openraft `replication_lag_threshold`)."""
-    return all(
-        progress is None or is_at_line_rate(state, progress) for progress in (leader.progress.get(peer) for peer in learners)
-    )
+    targets = [leader.progress[peer] for peer in learners if peer in leader.progress]
+    return all(is_at_line_rate(state, progress) for progress in targets)
 
 
 def is_at_line_rate(state: RaftState, progress: Progress) -> bool:
@@ -324,12 +323,8 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
             if membership.learners.get(node_id) != incarnation:
                 _use_permission(leader, node_id)
                 out.report("revert_allowed", f"node {node_id} is re-admitted as incarnation {incarnation[:8]}", node_id)
-                _append(
-                    state,
-                    _membership(membership.configs, membership.learners | {node_id: incarnation}, membership.nodes),
-                    now,
-                    out,
-                )
+                learners = membership.learners | {node_id: incarnation}
+                _append(state, _membership(membership.configs, learners, membership.nodes), now, out)
                 return
 
 

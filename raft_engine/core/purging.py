@@ -128,8 +128,10 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     for waiter in [waiter for waiter in state.purge_waiters if now >= waiter.deadline]:
         state.purge_waiters.remove(waiter)
         held_by = _needed_by(state, state.purge_upto)
-        nodes = f"node{'s' * (len(held_by) > 1)} {', '.join(map(str, held_by))}"
-        why = f"deferred: requests to {nodes} need the entries" if held_by else "under way"
+        why = "under way"
+        if held_by:
+            noun = "nodes" if len(held_by) > 1 else "node"
+            why = f"deferred: requests to {noun} {', '.join(map(str, held_by))} need the entries"
         effective: dict[str, object] = {"upto": waiter.upto, "deferred_by": held_by}
         out.respond(waiter.ticket, TriggerOutcome(True, False, f"purge up to {waiter.upto} is {why}", effective))
 

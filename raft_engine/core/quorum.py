@@ -52,11 +52,8 @@ def holds_without(configs: Iterable[VoterSet], holders: AbstractSet[PeerId], exc
     That takes n - q + 1 holders in each voter set of n with quorum q: any q voters then include one
     of them. Without excluded nodes a full quorum is required.
     """
-    return all(
-        sum(PeerId(*voter) in holders for voter in config.items() if voter[0] not in excluded)
-        >= holders_needed(config, excluded)
-        for config in configs
-    )
+    counted = {peer for peer in holders if peer.node_id not in excluded}
+    return all(_count(config, counted) >= holders_needed(config, excluded) for config in configs)
 
 
 def holders_needed(config: VoterSet, excluded: AbstractSet[NodeId]) -> int:

@@ -38,19 +38,14 @@ allowance that etcd recommends for virtual machines."""
 def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out: Outbox) -> None:
     """Serve reads of this node's callers."""
     if state.recovery is not None or state.me in state.excluded:
-        if state.recovery is not None:
-            detail = f"node {state.me.node_id} is recovering until its log holds entry {state.recovery.until.index}"
-        else:
-            detail = f"node {state.me.node_id} is excluded: {state.excluded[state.me]}"
-        recovering = Refusal(RefusalCode.RECOVERING, detail, state.known_leader, hint="ask another node")
-        out.respond_reads(event.tickets, recovering)
+        out.respond_reads(event.tickets, _recovering(state))
         return
     if state.damage is not None and (damaged := state.why_out_of_service()) is not None:
         out.respond_reads(event.tickets, damaged)
         return
     leader = state.leader
-    handed_over = state.handed_over is not None and not event.lease
-    if leader is None and (event.lease or state.known_leader is None) and not handed_over:
+    has_leader_to_ask = state.known_leader is not None or state.handed_over is not None
+    if leader is None and (event.lease or not has_leader_to_ask):
         out.respond_reads(event.tickets, state.refuse_not_leader())
         return
     state.last_read_id += 1
@@ -65,6 +60,15 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
         _wait_for_round(state, leader, number, None, now, out)
     if event.wait_ms <= 0 and number in state.read_waiters:
         _end_wait(state, number, out)
+
+
+def _recovering(state: RaftState) -> Refusal:
+    """Return the refusal of a node that is recovering or excluded."""
+    if state.recovery is not None:
+        detail = f"node {state.me.node_id} is recovering until its log holds entry {state.recovery.until.index}"
+    else:
+        detail = f"node {state.me.node_id} is excluded: {state.excluded[state.me]}"
+    return Refusal(RefusalCode.RECOVERING, detail, state.known_leader, hint="ask another node")
 
 
 def _ask_leader(state: RaftState, now: Millis, out: Outbox, *, again: bool = False) -> None:
@@ -168,10 +172,16 @@ def _begin_round(state: RaftState, leader: LeaderState, now: Millis, out: Outbox
 
 
 def _confirmed_round(leader: LeaderState) -> int:
-    answered = [
-        [leader.round if target is None else target.acked_round if target.counts else 0 for target in voters]
-        for voters in leader.voter_sets
-    ]
+    """Return the newest round that a quorum has answered."""
+    answered: list[list[int]] = []
+    for voters in leader.voter_sets:
+        rounds: list[int] = []
+        for target in voters:
+            if target is None:  # this node
+                rounds.append(leader.round)
+            else:
+                rounds.append(target.acked_round if target.counts else 0)
+        answered.append(rounds)
     return int(highest_agreed(answered))
 
 

@@ -101,9 +101,11 @@ def refuse_write(event: WriteRequested, refusal: Refusal, out: Outbox) -> None:
 
 def refuse_held_writes(state: RaftState, reason: str, out: Outbox) -> None:
     """Refuse the writes held for a transfer when the node stops: they are in no log."""
-    leader = state.leader
-    handed_over = state.handed_over
-    held = [*(leader.held_writes if leader is not None else ()), *(handed_over.writes if handed_over is not None else ())]
+    held: list[ClientWrite] = []
+    if state.leader is not None:
+        held += state.leader.held_writes
+    if state.handed_over is not None:
+        held += state.handed_over.writes
     for write in held:
         out.respond(write.ticket, Refusal(RefusalCode.SHUTTING_DOWN, f"{reason}; the write was not accepted"))
 
@@ -329,10 +331,10 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
     if response.accepted:
         progress.fitness = response.fitness
         progress.received = response.last
-        is_news = progress.mode is not Mode.REVERTED and progress.accept(response.matching.index)
-        if is_news and progress.matching > state.committed:
-            advance_commit(state, leader, out)
-        if is_news:
+        has_advanced = progress.mode is not Mode.REVERTED and progress.accept(response.matching.index)
+        if has_advanced:
+            if progress.matching > state.committed:
+                advance_commit(state, leader, out)
             progress.advanced_at = now
             progress.is_spare = _is_spare(leader, progress)
         if progress.mode is Mode.PROBE and not progress.inflight:
@@ -527,10 +529,15 @@ def quorum_acked_at(leader: LeaderState, now: Millis) -> Millis:
     """Return the sending time of the newest round that a quorum has answered. The result is `now`
     for a single voter, and -inf if no quorum has ever answered.
     """
-    acked = [
-        [now if target is None else target.acked_at if target.counts else NEVER for target in voters]
-        for voters in leader.voter_sets
-    ]
+    acked: list[list[Millis]] = []
+    for voters in leader.voter_sets:
+        times: list[Millis] = []
+        for target in voters:
+            if target is None:  # this node
+                times.append(now)
+            else:
+                times.append(target.acked_at if target.counts else NEVER)
+        acked.append(times)
     return highest_agreed(acked)
 
 

@@ -73,10 +73,9 @@ def _quorum_age(leader: LeaderState | None, now: Millis) -> Millis | None:
 
 
 def _replication(state: RaftState, leader: LeaderState, now: Millis) -> dict[NodeId, ReplicationMetrics]:
-    return {
-        peer.node_id: _target(state, progress, now)
-        for peer, progress in sorted(leader.progress.items(), key=lambda item: (item[0].node_id, item[1].connected))
-    }
+    # If a node has two incarnations, the connected one comes last, and so is reported.
+    targets = sorted(leader.progress.values(), key=lambda progress: (progress.peer.node_id, progress.connected))
+    return {progress.peer.node_id: _target(state, progress, now) for progress in targets}
 
 
 def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMetrics:
@@ -146,19 +145,16 @@ def _reverted(state: RaftState, progress: Progress) -> Alarm:
     """
     node_id = progress.peer.node_id
     is_voter = state.membership.is_voter(progress.peer)
-    admit = ("raftctl rejoin-node", str(node_id)) if is_voter else ("raftctl trigger allow-next-revert --to", str(node_id))
-    hint = Hint(run("", *admit))
+    command = "raftctl rejoin-node" if is_voter else "raftctl trigger allow-next-revert --to"
     if progress.replaced_by:
         detail = f"node {node_id} returned with an empty data directory (incarnation {progress.replaced_by[:8]})"
+    elif progress.rolled_back:
+        detail = f"node {node_id} is refused, because {progress.rolled_back}"
     else:
-        lost = f"lost entries up to {progress.promised} that it had acknowledged"
-        detail = (
-            f"node {node_id} is refused, because {progress.rolled_back}"
-            if progress.rolled_back
-            else f"node {node_id} {lost}"
-        )
-        hint = Hint(
-            f"stop node {node_id}, move its data directory away, start it with an empty one",
-            run("then", *admit),
-        )
+        detail = f"node {node_id} lost entries up to {progress.promised} that it had acknowledged"
+    if progress.replaced_by:
+        hint = Hint(run("", command, node_id))
+    else:
+        empty_it = f"stop node {node_id}, move its data directory away, start it with an empty one"
+        hint = Hint(empty_it, run("then", command, node_id))
     return Alarm("node_reverted", f"{detail}; it is fenced and counts for no quorum", hint, node_id)

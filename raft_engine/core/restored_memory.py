@@ -22,7 +22,8 @@ def check_own_entries(state: RaftState, holder: PeerId, held: LogId) -> None:
         RolledBack: The disk or memory of this node was restored from an older state.
     """
     led = state.log.last if state.leader is not None else state.led_upto
-    if held.node_id != state.me.node_id or held.term != led.term or held.node_id != led.node_id or held.index <= led.index:
+    is_of_own_term = held.node_id == state.me.node_id and held.node_id == led.node_id and held.term == led.term
+    if not is_of_own_term or held.index <= led.index:
         return
     raise RolledBack(
         f"node {holder.node_id} holds {held}, but node {state.me.node_id} led term {held.term} up to {led}: "

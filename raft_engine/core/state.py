@@ -350,7 +350,8 @@ class RaftState:
         """Return a random timeout in [min, max) (Raft paper 5.2). A damaged node waits longer."""
         low = self.config.election_timeout_min_ms
         high = self.config.election_timeout_max_ms
-        return low + (high - low) * self.random() + (0 if self.damage is None else high)
+        timeout = low + (high - low) * self.random()
+        return timeout if self.damage is None else timeout + high
 
     def stall_holds_up_entries(self) -> bool:
         """Return whether the disk is stalled, and for a whole timeout no waiting entry was stored, or none was applied."""
@@ -358,15 +359,22 @@ class RaftState:
 
     def update_fitness(self) -> None:
         """Set `fitness` after a change of `damage`, `flags` or the stall."""
-        undamaged = Fitness.FIT if self.flags.enable_elect and self.stalled_at is None else Fitness.DRAINED
-        unstalled = undamaged if self.damage is None else self.damage.fitness
-        self.fitness = int(Fitness.STALLED if self.stall else unstalled)
+        if self.stall:
+            self.fitness = int(Fitness.STALLED)
+        elif self.damage is not None:
+            self.fitness = int(self.damage.fitness)
+        elif not self.flags.enable_elect or self.stalled_at is not None:
+            self.fitness = int(Fitness.DRAINED)
+        else:
+            self.fitness = int(Fitness.FIT)
 
     def why_out_of_service(self) -> Refusal | None:
         """Return the refusal of a node that must not answer from its state machine, or None."""
         damage = self.damage
-        leader = self.leader
-        if damage is None or (damage.fitness is Fitness.DAMAGED and leader is not None and leader.has_no_successor):
+        if damage is None:
+            return None
+        cannot_hand_over = self.leader is not None and self.leader.has_no_successor
+        if damage.fitness is Fitness.DAMAGED and cannot_hand_over:
             return None
         detail = f"node {self.me.node_id} is out of service: {damage.why}"
         return Refusal(RefusalCode.RECOVERING, detail, self.known_leader, hint="ask another node")

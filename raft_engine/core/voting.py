@@ -18,6 +18,7 @@ from __future__ import annotations
 from typing import Final
 
 from raft_engine.common.wording import node_list
+from raft_engine.core.candidate import CandidateState
 from raft_engine.core.commands import SaveHardState, SendMessage
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
@@ -113,7 +114,8 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
     for change in leader.changes:
         hint = "check the membership before you retry"
         out.respond(change.ticket, Refusal(RefusalCode.OUTCOME_UNKNOWN, lost.detail, state.known_leader, hint))
-    for number, requester in [*((read.number, read.requester) for read in leader.reads), *leader.waiting_reads]:
+    unconfirmed_reads = [(read.number, read.requester) for read in leader.reads] + leader.waiting_reads
+    for number, requester in unconfirmed_reads:
         if requester is not None:
             out.push(SendMessage(requester, ReadIndexResponse(number, LogIndex(0), NOBODY)))
     _keep_held_writes(state, leader, out)
@@ -167,14 +169,18 @@ def drop_candidacy(state: RaftState, code: RefusalCode, why: str, out: Outbox) -
     if candidate is not None and waiter is not None:
         state.elect_waiter = None
         code = RefusalCode.PRE_VOTE_REFUSED if candidate.pre_vote else code
-        refused = [
-            f"; node {peer.node_id} {_REFUSED_BECAUSE.get(word, word)}" for peer, word in sorted(candidate.refused.items())
-        ]
-        granted = sorted(peer.node_id for peer in candidate.granted)
-        tally = f"granted by {node_list(granted) if granted else 'no voter'}{''.join(refused)}"
-        if not refused and granted == [state.me.node_id]:
-            tally = "no other voter has granted its vote"
-        out.respond(waiter.ticket, Refusal(code, f"{why} ({tally})", state.known_leader))
+        out.respond(waiter.ticket, Refusal(code, f"{why} ({_tally(state, candidate)})", state.known_leader))
+
+
+def _tally(state: RaftState, candidate: CandidateState) -> str:
+    """Return in words who has granted and who has refused a vote."""
+    granted = sorted(peer.node_id for peer in candidate.granted)
+    if not candidate.refused and granted == [state.me.node_id]:
+        return "no other voter has granted its vote"
+    parts = [f"granted by {node_list(granted) if granted else 'no voter'}"]
+    for peer, reason in sorted(candidate.refused.items()):
+        parts.append(f"node {peer.node_id} {_REFUSED_BECAUSE.get(reason, reason)}")
+    return "; ".join(parts)
 
 
 def lease_holds(state: RaftState, now: Millis) -> bool:
@@ -191,7 +197,9 @@ def why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: M
     `removed`: one of these, and the candidate is no longer a member.
     """
     reason = _why_not_grant(state, sender, request, now)
-    return "removed" if reason and reason != "mute" and _is_removed(state, sender) else reason
+    if reason not in {"", "mute"} and _is_removed(state, sender):
+        return "removed"
+    return reason
 
 
 def _is_removed(state: RaftState, peer: PeerId) -> bool:

@@ -424,8 +424,8 @@ READS = (
         "fenced_answers_confirm_reads",
         "test tests/core/test_reading.py::test_a_fenced_nodes_answer_does_not_confirm_the_leader",
         "core.reading",
-        "target.acked_round if target.counts else 0 for",
-        "target.acked_round for",
+        "target.acked_round if target.counts else 0",
+        "target.acked_round",
         "a node that forgot whom it follows confirms a deposed leader",
     ),
     bug(

@@ -97,8 +97,8 @@ WAY_A = (
         "barrier_counts_the_excluded_node",
         "test tests/core/test_quorum.py::test_an_excluded_holder_does_not_count",
         "core.quorum",
-        "for voter in config.items() if voter[0] not in excluded)",
-        "for voter in config.items())",
+        "for peer in holders if peer.node_id not in excluded}",
+        "for peer in holders}",
         "the copies that every later leader must meet are too few; a recovering voter's own rule is the second lock",
     ),
     Mutant(
@@ -107,8 +107,8 @@ WAY_A = (
         (
             Edit(
                 "raft_engine.core.quorum",
-                "for voter in config.items() if voter[0] not in excluded)",
-                "for voter in config.items())",
+                "for peer in holders if peer.node_id not in excluded}",
+                "for peer in holders}",
             ),
             Edit(
                 "raft_engine.core.voting",
