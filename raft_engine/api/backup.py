@@ -221,7 +221,11 @@ class BackupMaker:
                 Refusal(RefusalCode.BLANK, f"node {self.me.node_id} has applied nothing yet, so there is nothing to back up")
             )
         while True:
-            view, left_out = await in_thread(store.intact_view if skip_damaged else lambda: (store.present_view(), None))
+            if skip_damaged:
+                view, left_out = await in_thread(store.intact_view)
+            else:
+                view = await in_thread(store.present_view)
+                left_out = None
             membership = await membership_after(view.last_applied)
             if skip_damaged or membership.log_id.index <= view.last_applied.index:
                 break

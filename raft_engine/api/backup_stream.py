@@ -90,29 +90,37 @@ class BackupStream:
             StorageError, Fatal: The store cannot be read, or the backup is closed.
         """
         with self._changed:
-            if offset > self._made_bytes or (self._pieces and offset < self._pieces[0][0]):
+            kept_from = self._pieces[0][0] if self._pieces else offset
+            if not kept_from <= offset <= self._made_bytes:
                 raise PartGoneError(f"byte {offset} is no longer kept, because a backup must be read in order", path=_NAME)
             end = offset + min(count, PART_BYTES)
             self._read_from = max(self._read_from, offset)
             self._changed.notify_all()
             self._changed.wait_for(lambda: self._made_bytes >= end or self.sha256 or self._failure or self.is_closed)
-            if self._failure is not None or self.is_closed:
-                raise self._failure or StorageError("it was closed", path=_NAME)
-            found = [
-                memoryview(piece)[max(0, offset - at) : end - at]
-                for at, piece in self._pieces
-                if at < end and at + len(piece) > offset
-            ]
-            if self._spool is not None and end > self._spooled_from:
-                begin = max(offset, self._spooled_from)
-                try:
-                    found.append(memoryview(os.pread(self._spool.fileno(), end - begin, begin - self._spooled_from)))
-                except OSError as error:
-                    raise StorageError(f"it cannot be read: {error.strerror}", path=_NAME) from error
-            data = b"".join(found)
+            if self._failure is not None:
+                raise self._failure
+            if self.is_closed:
+                raise StorageError("it was closed", path=_NAME)
+            data = b"".join([*self._from_memory(offset, end), self._from_spool(offset, end)])
             if len(data) != min(end, self._made_bytes) - offset:
                 raise PartGoneError("another reader has already read past this part of the backup", path=_NAME)
             return data
+
+    def _from_memory(self, offset: int, end: int) -> Iterator[memoryview]:
+        """Yield the parts of a range that are in memory."""
+        for at, piece in self._pieces:
+            if at < end and at + len(piece) > offset:
+                yield memoryview(piece)[max(0, offset - at) : end - at]
+
+    def _from_spool(self, offset: int, end: int) -> bytes:
+        """Return the part of a range that is in the temporary file."""
+        if self._spool is None or end <= self._spooled_from:
+            return b""
+        begin = max(offset, self._spooled_from)
+        try:
+            return os.pread(self._spool.fileno(), end - begin, begin - self._spooled_from)
+        except OSError as error:
+            raise StorageError(f"it cannot be read: {error.strerror}", path=_NAME) from error
 
     def close(self) -> None:
         """Release the view, the memory and the file. May be called repeatedly."""
@@ -160,7 +168,8 @@ class BackupStream:
                     with suppress(SnapshotDeferred):
                         require_space(Files(), directory, self.size_bytes - self._made_bytes)
                         self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
-                        self._directory, self._spooled_from = directory, self._made_bytes
+                        self._directory = directory
+                        self._spooled_from = self._made_bytes
                         return
                 self._changed.wait(_LOOK_EVERY_S)
 

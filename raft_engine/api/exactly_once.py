@@ -172,7 +172,9 @@ class ExactlyOnce:
         assert isinstance(self.inner, ChecksWrites), "otherwise this is no method"
         if data != OPEN:
             numbered = split_data(data)
-            self.inner.check(data if numbered is None else numbered[3])
+            if numbered is not None:
+                _session, _serial, _floor, data = numbered
+            self.inner.check(data)
 
     def applied(self) -> LogId:
         """Return `BEFORE_LOG`, because the sessions do not survive a restart.

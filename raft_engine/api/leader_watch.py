@@ -60,9 +60,12 @@ class Progress(Generic[Seen]):
 
         def reached(metrics: RaftMetrics) -> bool:
             seen = self._read(metrics)
-            if isinstance(value, int):
-                return (seen.index if isinstance(seen, LogId) else self._rank(seen)[0]) >= value
-            return self._rank(seen) >= self._rank(value)
+            if not isinstance(value, int):
+                return self._rank(seen) >= self._rank(value)
+            if isinstance(seen, LogId):
+                return seen.index >= value
+            term, _is_committed = self._rank(seen)  # of a vote
+            return term >= value
 
         return self._read(await Wait(self._watch, timeout_s).metrics(reached, f"{self._name} >= {value}"))
 

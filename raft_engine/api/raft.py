@@ -303,7 +303,9 @@ class Raft(Writes, EngineView):
             Fatal: The engine has stopped.
         """
         check_addressable("add_learners", add_learners or (), self._running.transport)
-        if blocking and any(peer.node_id in {*(voters or ()), *add_voters} for peer in add_learners or ()):
+        named_voters = {*(voters or ()), *add_voters}
+        promotes_new_learner = any(peer.node_id in named_voters for peer in add_learners or ())
+        if blocking and promotes_new_learner:
             deadline = asyncio.get_running_loop().time() + wait_s
             joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
             if not joined.observed:
@@ -359,10 +361,13 @@ class Raft(Writes, EngineView):
         snapshot of the current state, which covers the checkpoint. Its `size_bytes` is an estimate.
         """
         meta = self._running.snapshots.newest()
-        if meta is not None and meta.is_point:
-            applied, membership, chunks = self._loop.apply_worker.view()
-            return SnapshotMeta(applied, membership, new_snapshot_id(applied, secrets.randbits(32)), meta.size_bytes), chunks
-        return None if meta is None else (meta, self._running.snapshots.open(meta))
+        if meta is None:
+            return None
+        if not meta.is_point:
+            return meta, self._running.snapshots.open(meta)
+        applied, membership, chunks = self._loop.apply_worker.view()
+        snapshot_id = new_snapshot_id(applied, secrets.randbits(32))
+        return SnapshotMeta(applied, membership, snapshot_id, meta.size_bytes), chunks
 
     @checked
     async def backup(self, *, stale: bool = False, timeout_s: float | None = None, backup_id: str = "") -> Backup:

@@ -142,15 +142,14 @@ class Trigger:
         outcome = await self._trigger(
             lambda ticket: PurgeLogRequested(ticket, LogIndex(upto), strict, wait_s * 1000, expect), wait_s
         )
-        if isinstance(log, SegmentLog):
-            left_s = min(until - time.monotonic(), WAIT_S)
-            freed = await in_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
-            freed += log.removed_bytes - before
-            if outcome.observed:
-                return replace(
-                    outcome, changed=outcome.changed or freed > 0, effective=outcome.effective | {"freed_bytes": freed}
-                )
-        return outcome
+        if not isinstance(log, SegmentLog):
+            return outcome
+        left_s = min(until - time.monotonic(), WAIT_S)
+        freed = await in_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
+        freed += log.removed_bytes - before
+        if not outcome.observed:
+            return outcome
+        return replace(outcome, changed=outcome.changed or freed > 0, effective=outcome.effective | {"freed_bytes": freed})
 
     @checked
     async def transfer_leader(

@@ -204,8 +204,9 @@ class Writes(Requests):
         if loop is self._home.loop:
             self._loop.write_on_conditions(data, expect, resolve(committed), resolve(applied))
         else:
-            there = _resolve_on(loop, committed), _resolve_on(loop, applied)
-            self._home.loop.call_soon_threadsafe(lambda: self._loop.write_on_conditions(data, expect, *there))
+            on_commit = _resolve_on(loop, committed)
+            on_applied = _resolve_on(loop, applied)
+            self._home.loop.call_soon_threadsafe(lambda: self._loop.write_on_conditions(data, expect, on_commit, on_applied))
         return PendingWrite(
             committed, applied, as_error=lambda refusal: self._error(refusal, refused), cause=self.why_not_committed
         )
@@ -273,10 +274,14 @@ class Writes(Requests):
             if datas:
                 await wait_set(all_done, timeout_s)
         finally:
-            not_begun = [self._loop.withdraw(ticket) for ticket in tickets]
+            withdrawn = [self._loop.withdraw(ticket) for ticket in tickets]
+
+        def unanswered(*, was_withdrawn: bool) -> Refusal:
+            return not_taken(timeout_s) if was_withdrawn else timed_out(timeout_s, self.why_not_committed())
+
         return [
-            outcome or (not_taken(timeout_s) if is_waiting else timed_out(timeout_s, self.why_not_committed()))
-            for outcome, is_waiting in zip(outcomes, not_begun, strict=True)
+            outcome or unanswered(was_withdrawn=was_withdrawn)
+            for outcome, was_withdrawn in zip(outcomes, withdrawn, strict=True)
         ]
 
 

@@ -373,7 +373,8 @@ class ApplyWorker:
         def then(stored: tuple[int, bool]) -> None:
             self.restoring = None
             self._queue.popleft()
-            self._post(SnapshotChunkStored(command.sender, chunk.session, chunk.round, chunk.meta, *stored))
+            next_offset, is_complete = stored
+            self._post(SnapshotChunkStored(command.sender, chunk.session, chunk.round, chunk.meta, next_offset, is_complete))
             self._go_on()
 
         self._threads.run(partial(self.points.receive, chunk, checked), then)

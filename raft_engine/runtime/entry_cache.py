@@ -135,10 +135,17 @@ class EntryCache:
         self._unflushed.clear()
 
     def _shrink(self) -> None:
+        """Drop the oldest entries, until the cache is a little below its limit."""
         sums = self._sums
-        surplus = sums[-1] + ENTRY_OVERHEAD_BYTES * len(self._entries) - int(self._bytes_max * _KEEP_WHEN_FULL)
-        gone = bisect_left(range(len(self._entries)), surplus, key=lambda count: sums[count] + ENTRY_OVERHEAD_BYTES * count)
-        self._drop(max(self._first - 1, min(self._first - 1 + gone, self._flushed)))
+
+        def memory_upto(count: int) -> int:
+            return sums[count] + ENTRY_OVERHEAD_BYTES * count
+
+        must_go_upto = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
+        gone = bisect_left(range(len(self._entries)), must_go_upto, key=memory_upto)
+        last_dropped = self._first - 1
+        upto = min(last_dropped + gone, self._flushed)  # the log cannot supply the entries that are not on disk yet
+        self._drop(max(last_dropped, upto))
 
     def _drop(self, upto: int) -> None:
         """Drop the entries up to `upto`. That entry must be cached, or be the last entry that was

@@ -172,6 +172,7 @@ class EngineLoop:
         self._directory = snapshots.directory.parent if isinstance(snapshots, SnapshotFiles) else None
         self._is_stalled = False
         self._stores = (log, snapshots, state_machine)
+        self._state_machine = state_machine
         self._dispatcher = Dispatcher(
             config=config,
             log=log,
@@ -199,7 +200,7 @@ class EngineLoop:
         """Start the engine."""
         for store in self._stores:
             if isinstance(store, WorksBeside):
-                store.watch_failure(self._machine_failed if store is self._stores[-1] else self._failed_in_thread)
+                store.watch_failure(self._machine_failed if store is self._state_machine else self._failed_in_thread)
         try:
             self._dispatcher.dispatch(self._engine.start(now_ms()))
             self._dispatcher.flush()
@@ -391,13 +392,12 @@ class EngineLoop:
         if self._directory is None or self._core is None:
             return
         for call in calls_in(self._directory):
-            self._events.append(
-                DiskWaited(str(call.path or "its log output"), call.waited_ms(ran_ms(self._core.state, now)))
-            )
+            waited_ms = call.waited_ms(ran_ms(self._core.state, now))
+            self._events.append(DiskWaited(str(call.path or "its log output"), waited_ms))
         was_stalled = self._is_stalled
         self._is_stalled = bool(self._core.state.stall)
-        if (was_stalled or self._is_stalled) and isinstance(store := self._stores[-1], DiskStore):
-            store.set_stalled(self._is_stalled)
+        if (was_stalled or self._is_stalled) and isinstance(self._state_machine, DiskStore):
+            self._state_machine.set_stalled(self._is_stalled)
 
     def _is_full(self) -> bool:
         return len(self.tickets) >= self.config.api_channel_size

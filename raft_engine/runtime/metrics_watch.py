@@ -18,7 +18,7 @@ import msgspec
 from raft_engine.errors import Stopped
 from raft_engine.runtime.cross_thread import Home
 from raft_engine.types.ids import Millis
-from raft_engine.types.metrics import RaftMetrics
+from raft_engine.types.metrics import RaftMetrics, ReplicationMetrics
 
 INTERVAL_MS = 5.0
 """The shortest interval between two updates while a caller watches: about 1 % of the engine's
@@ -116,19 +116,24 @@ class MetricsWatch:
         return self.current()
 
 
+def _timeless_target(target: ReplicationMetrics) -> ReplicationMetrics:
+    return msgspec.structs.replace(
+        target,
+        last_ack_ms_ago=None,
+        revert_armed_ms=1.0 if target.revert_armed_ms else target.revert_armed_ms,  # only whether it is armed
+        round_trip_ms=None,
+        round_trip_min_ms=None,
+    )
+
+
 def timeless(metrics: RaftMetrics) -> RaftMetrics:
     """Return the metrics without the values that change with time alone."""
-    replication = metrics.replication and {
-        node_id: msgspec.structs.replace(
-            target,
-            last_ack_ms_ago=None,
-            revert_armed_ms=target.revert_armed_ms and 1.0,
-            round_trip_ms=None,
-            round_trip_min_ms=None,
-        )
-        for node_id, target in metrics.replication.items()
-    }
-    restoring = metrics.restoring and msgspec.structs.replace(metrics.restoring, restored_bytes=0)
+    replication = metrics.replication
+    if replication:
+        replication = {node_id: _timeless_target(target) for node_id, target in replication.items()}
+    restoring = metrics.restoring
+    if restoring is not None:
+        restoring = msgspec.structs.replace(restoring, restored_bytes=0)
     return msgspec.structs.replace(
         metrics, last_quorum_acked_ms_ago=None, waiting_ms={}, replication=replication, restoring=restoring
     )

@@ -152,7 +152,8 @@ class PeerSender:
         self._unanswered_bytes += size
         if self._unanswered_bytes >= REQUEST_BYTES_MIN and not self._sizing.timed_index:
             self._sizing.begin(last.index, self._unanswered_bytes)
-        self._last_request, self._last_sent = request, LogId(last.term, last.node_id, last.index)
+        self._last_request = request
+        self._last_sent = LogId(last.term, last.node_id, last.index)
         self._transport.send_append(self._target, request, entries)
         self._counters.replicate_requests += 1
         self._counters.replicated_entries += len(entries)

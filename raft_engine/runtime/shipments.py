@@ -109,9 +109,11 @@ class Shipments:
             if shipment.command is None or shipment.command.session != command.session:
                 shipment.sent_upto = 0
             shipment.sent_upto = max(shipment.sent_upto, command.offset)
-            shipment.command, shipment.used_at = command, self.clock()
+            shipment.command = command
+            shipment.used_at = self.clock()
             if not command.first_byte_only:
-                self._send_ahead(shipment, pace, *pace.next_window())
+                chunk_bytes, chunks = pace.next_window()
+                self._send_ahead(shipment, pace, chunk_bytes, chunks)
             elif not shipment.is_reading:
                 self._send_first_byte(command, shipment.held.read)
         elif self._is_paused(target):
@@ -134,7 +136,8 @@ class Shipments:
         command = shipment.command
         offset = shipment.sent_upto
         assert command is not None
-        if shipment.is_reading or offset >= shipment.meta.size_bytes or offset > command.offset + (chunks - 1) * chunk_bytes:
+        is_window_full = offset - command.offset > (chunks - 1) * chunk_bytes
+        if shipment.is_reading or offset >= shipment.meta.size_bytes or is_window_full:
             return
 
         def then(data: bytes) -> None:
@@ -169,10 +172,18 @@ class Shipments:
     def _send(
         self, command: SendSnapshotChunk, pace: Pace | None, offset: int, data: bytes, *, is_checked: bool = False
     ) -> None:
-        done = offset + len(data) >= command.meta.size_bytes
         self.counters.messages[SnapshotChunk] += 1
         self.counters.snapshot_bytes_sent += len(data)
-        chunk = SnapshotChunk(command.vote, command.session, command.round, command.meta, offset, data, done, is_checked)
+        chunk = SnapshotChunk(
+            vote=command.vote,
+            session=command.session,
+            round=command.round,
+            meta=command.meta,
+            offset=offset,
+            data=data,
+            done=offset + len(data) >= command.meta.size_bytes,
+            is_checked=is_checked,
+        )
         if pace is None:
             self.transport.send(command.target, chunk)
         else:
@@ -207,7 +218,9 @@ class Shipments:
 
     def _pause(self, target: PeerId) -> None:
         _, pause_ms = self._pauses.get(target, (0.0, 0.0))
-        self._pauses[target] = self.clock() + pause_ms, min(max(2 * pause_ms, PAUSE_MS[0]), PAUSE_MS[1])
+        shortest_ms, longest_ms = PAUSE_MS
+        next_pause_ms = min(max(2 * pause_ms, shortest_ms), longest_ms)
+        self._pauses[target] = (self.clock() + pause_ms, next_pause_ms)
 
     def _is_paused(self, target: PeerId) -> bool:
         return target in self._pauses and self.clock() < self._pauses[target][0]

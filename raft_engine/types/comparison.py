@@ -59,7 +59,8 @@ class Comparison(msgspec.Struct, frozen=True):
     def difference(self) -> str:
         """The difference as a clause for a message, if some voters differ."""
         nodes = ", ".join(map(str, self.differing))
-        return f"its state after entry {self.index} differs from that of node{'s' * (len(self.differing) > 1)} {nodes}"
+        noun = "nodes" if len(self.differing) > 1 else "node"
+        return f"its state after entry {self.index} differs from that of {noun} {nodes}"
 
 
 def compare(
@@ -71,18 +72,28 @@ def compare(
     now: float,
 ) -> Comparison:
     """Compare the digest of the node `me` with the answers of the other voters. None stands for no answer."""
-    others = {node: answers.get(node) for node in sorted(voters) if node != me}
-    foreign = tuple(node for node, answer in others.items() if answer is not None and answer.program != own.program)
-    digests = {node: answer.digest for node, answer in others.items() if answer and answer.digest and node not in foreign}
-    counts = Counter([*digests.values(), *([own.digest] if me in voters else [])])
+    digests: dict[NodeId, str] = {}
+    not_comparable: list[NodeId] = []
+    missing: list[NodeId] = []
+    for node in sorted(set(voters) - {me}):
+        answer = answers.get(node)
+        if answer is not None and answer.program != own.program:
+            not_comparable.append(node)
+        elif answer is None or not answer.digest:
+            missing.append(node)
+        else:
+            digests[node] = answer.digest
+    counts = Counter(digests.values())
+    if me in voters:
+        counts[own.digest] += 1
     agreed = [digest for digest, count in counts.items() if 2 * count > len(voters)]
     return Comparison(
         finished_at=now,
         index=index,
         equal=tuple(node for node, digest in digests.items() if digest == own.digest),
         differing=tuple(node for node, digest in digests.items() if digest != own.digest),
-        not_comparable=foreign,
-        missing=tuple(node for node in others if node not in digests and node not in foreign),
+        not_comparable=tuple(not_comparable),
+        missing=tuple(missing),
         has_majority=bool(agreed),
         is_in_majority=own.digest in agreed,
     )

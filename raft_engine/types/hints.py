@@ -36,9 +36,16 @@ class Hint(str):  # noqa: SLOT000 (a subclass of str cannot have slots)
 
     def __new__(cls, *parts: str | HintStep) -> Self:
         steps = tuple(step for part in parts for step in steps_of(part))
-        hint = super().__new__(cls, "; ".join(": ".join(filter(None, (one.text, shlex.join(one.command)))) for one in steps))
+        hint = super().__new__(cls, "; ".join(map(_as_text, steps)))
         hint.steps = steps
         return hint
+
+
+def _as_text(step: HintStep) -> str:
+    command = shlex.join(step.command)
+    if step.text and command:
+        return f"{step.text}: {command}"
+    return step.text or command
 
 
 def run(text: str, name: str, *arguments: object) -> HintStep:
@@ -48,8 +55,10 @@ def run(text: str, name: str, *arguments: object) -> HintStep:
 
 def steps_of(hint: str | HintStep) -> tuple[HintStep, ...]:
     """Return the steps of a hint. A plain string is one step."""
+    if isinstance(hint, Hint):
+        return hint.steps
     if isinstance(hint, str):
-        return hint.steps if isinstance(hint, Hint) else (HintStep(hint),) * bool(hint)
+        return (HintStep(hint),) if hint else ()
     return (hint,)
 
 

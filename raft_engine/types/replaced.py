@@ -56,7 +56,9 @@ class ReplacedCluster(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return whether this boot of `peer` was already running when the cluster was replaced, so
         that the node never stopped.
         """
-        return any(known.peer == peer and known.boot == lineage[0] for known in self.boots if lineage)
+        if not lineage:
+            return False
+        return any(known.peer == peer and known.boot == lineage[0] for known in self.boots)
 
 
 Replaced = tuple[ReplacedCluster, ...]
@@ -78,6 +80,5 @@ def _with_later_boots(mine: ReplacedCluster, theirs: ReplacedCluster) -> Replace
     for known in theirs.boots:
         if known.peer not in boots or boots[known.peer].boot.number < known.boot.number:
             boots[known.peer] = known
-    return ReplacedCluster(
-        mine.cluster_id, tuple(boots[peer] for peer in sorted(boots))[:BOOTS_MAX], mine.last or theirs.last
-    )
+    ordered = tuple(boots[peer] for peer in sorted(boots))
+    return ReplacedCluster(cluster_id=mine.cluster_id, boots=ordered[:BOOTS_MAX], last=mine.last or theirs.last)
