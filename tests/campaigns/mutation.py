@@ -58,7 +58,7 @@ def _files(directory: str, names: str) -> list[str]:
 PARTS = {
     "triggers": Part(
         [*_files("raftctl/actions/", "triggers purge election forced_election"), "raftctl/checks/trigger_rules.py"],
-        _files("tests/raftctl/test_", "triggers trigger_plans"),
+        _files("tests/raftctl/test_", "triggers trigger_plans triggers_in_trouble"),
         is_pure=True,
     ),
     "rules": Part(

@@ -15,7 +15,7 @@ from raftctl.actions.action import WAIT_S, Action
 from raftctl.actions.purge import purge_log
 from raftctl.advice import Command
 from raftctl.checks.findings import Finding
-from raftctl.checks.trigger_rules import best_successor
+from raftctl.checks.trigger_rules import best_successor, has_working_leader, how_to_elect, why_catching_up, without_data
 from raftctl.cluster.models import ActionReply, NodeStatus
 from raftctl.cluster.observation import NO_TIME, NodeError, NodeReport, Observation
 from raftctl.config.settings import Flags
@@ -27,6 +27,10 @@ from tests.raftctl.fake_cluster import FakeCluster, log_id, url
 SILENT = NodeError("unreachable", "connection refused")
 STOPPED = {"state": "shutdown"}
 RECOVERING = {"recovering": {"until": log_id(90)}}
+DAMAGED = {"alarms": [{"code": "state_damaged"}]}
+DRAINED = {"runtime_config": {"enable_elect": False}}
+EMPTY = dict.fromkeys(("last_log", "committed", "applied", "snapshot"))
+WAIT = Command("health", wait=True, timeout="15m")
 
 
 def poll(
@@ -34,6 +38,8 @@ def poll(
     *,
     targets: dict[int, dict] | None = None,
     leader: int | None = 1,
+    voters: tuple[int, ...] = (1, 2, 3),
+    learners: tuple[int, ...] = (),
 ) -> Observation:
     """Return a poll of `FakeCluster`, whose snapshots end at entry 50.
 
@@ -41,19 +47,26 @@ def poll(
         nodes: Changes to the status of a node, or why it has no status. None gives no reason.
         targets: Changes to what the leader reports of a node.
     """
-    cluster = FakeCluster()
+    cluster = FakeCluster(voters)
+    for node in learners:
+        cluster.add_learner(node)
     cluster.lead(leader)
     for node, changes in (targets or {}).items():
         cluster.target(node).update(changes)
     reports = []
-    for node, given in ({1: {}, 2: {}, 3: {}} | (nodes or {})).items():
+    for node, given in ({node: {} for node in cluster.nodes} | (nodes or {})).items():
         if isinstance(given, dict):
-            reply = cluster.nodes.get(node, cluster.nodes[3]) | {"node_id": node} | given
+            reply = cluster.nodes.get(node, cluster.nodes[voters[-1]]) | {"node_id": node} | given
             status = msgspec.convert(reply, NodeStatus, str_keys=True)
             reports.append(NodeReport(node_id=node, management=url(node), status=status))
         else:
             reports.append(NodeReport(node_id=node, management=url(node), error=given))
     return Observation(nodes=tuple(reports))
+
+
+def stalled(*nodes: int) -> dict:
+    """Return the part of the leader's status that reports these nodes as stalled."""
+    return {"stalled_members": nodes, "waiting_ms": {str(node): 9000 for node in nodes}}
 
 
 def session(**flags: bool) -> SimpleNamespace:
@@ -133,6 +146,128 @@ def test_a_recovering_node_cannot_campaign(changes, verdict, words):
     assert (found.verdict, words in found.measured) == (verdict, True)
 
 
+@pytest.mark.parametrize(
+    ("observed", "words", "advised"),
+    [
+        (poll(voters=(1, 3), nodes={2: {}}), "1 and 3", "member add"),
+        (poll({2: {"membership": {}}, 1: SILENT, 3: SILENT}, leader=None), "knows the voters", "doctor"),
+    ],
+)
+def test_only_a_known_voter_can_campaign(observed, words, advised):
+    found = rule(elect(observed), "target-voter")
+    assert (found.verdict, words in found.measured, advised in found.hint) == ("fail", True, True)
+
+
+def test_a_damaged_node_is_not_advised_to_be_elected():
+    assert how_to_elect(poll({2: DAMAGED}), 2).commands == [Command("doctor")]
+
+
+# -- forced election -------------------------------------------------------------------------------
+
+
+def force(observed: Observation) -> Action:
+    return election.elect(session(), observed, 2, pre_vote=False, hands_over=True)
+
+
+@pytest.mark.parametrize(("flow", "waits"), [("replicate", False), ("snapshot", True)])
+def test_a_forced_election_plans_a_handover(flow, waits):
+    planned = steps(force(poll(targets={2: {"state": flow}})))
+    assert ("hands over to node 2" in planned, "waits until" in planned) == (True, waits)
+
+
+@pytest.mark.parametrize(
+    ("observed", "expected"),
+    [
+        (poll({2: RECOVERING}), {}),
+        (poll(targets={2: {"state": "unreachable"}}), {"target-reachable": "fail"}),
+        (poll(targets={2: {"state": "unreachable"}}, voters=(1, 3), learners=(2,)), {"target-voter": "fail"}),
+    ],
+)
+def test_a_forced_election_refuses_only_a_node_that_time_does_not_help(observed, expected):
+    assert objections(force(observed)) == expected
+
+
+def test_a_node_that_lacks_committed_entries_is_passed_over_for_the_newest_log():
+    found = rule(force(poll({2: {"last_log": log_id(99)}}, leader=None)), "can-win")
+    assert (found.verdict, found.hint.commands) == ("fail", [Command("trigger elect", force=True)])
+
+
+@pytest.mark.parametrize(("leader", "pre_vote"), [(None, True), (1, False)])
+def test_a_forced_election_without_a_quorum_keeps_the_pre_vote_unless_a_leader_is_followed(leader, pre_vote):
+    assert force(poll({1: SILENT, 3: SILENT}, leader=leader)).requested.pre_vote is pre_vote
+
+
+@pytest.mark.parametrize(
+    ("observed", "works"),
+    [
+        (poll(), True),
+        (poll(leader=None), False),
+        (poll({1: stalled(1)}), False),
+        (poll({2: STOPPED, 3: STOPPED}), False),
+    ],
+)
+def test_a_leader_works_only_if_it_can_answer_writes(observed, works):
+    assert has_working_leader(observed) is works
+
+
+@pytest.mark.parametrize(
+    ("nodes", "flow", "needs_only_time"),
+    [
+        ({}, "replicate", False),
+        ({}, "probe", True),
+        ({2: RECOVERING}, "replicate", True),
+        ({}, "unreachable", False),
+        ({}, "reverted", False),
+        ({2: STOPPED}, "probe", False),
+        ({1: stalled(1)}, "probe", False),
+    ],
+)
+def test_a_node_is_catching_up_only_if_it_needs_nothing_but_time(nodes, flow, needs_only_time):
+    assert bool(why_catching_up(poll(nodes, targets={2: {"state": flow}}), 2)) is needs_only_time
+
+
+# -- lost election ---------------------------------------------------------------------------------
+
+
+def defeat(before: Observation, after: Observation, refusal: CtlError, *, is_forced: bool = False) -> CtlError:
+    """Return the error after node 2 has lost. The next poll is `after`, and a wait for a leader finds node 3 in term 4."""
+    mine = session()
+    mine.engine.elect.side_effect = refusal
+    mine.observe = mock.Mock(return_value=after)
+    mine.observe_with_leader = mock.Mock(return_value=poll({3: {"term": 4}}, leader=3))
+    with pytest.raises(CtlError) as caught:
+        election.elect(mine, before, 2, pre_vote=False, hands_over=is_forced).send()
+    return caught.value
+
+
+@pytest.mark.parametrize(
+    ("leader", "code", "waits"),
+    [(1, "election_lost", True), (1, "pre_vote_refused", False), (None, "election_lost", False)],
+)
+def test_a_new_leader_is_awaited_only_if_the_lost_campaign_has_deposed_one(leader, code, waits):
+    observed = poll(leader=leader)
+    message = defeat(observed, observed, CtlError(code, "too few votes")).message
+    assert ("too few votes" in message, "now leads" in message) == (True, waits)
+
+
+def test_a_forced_election_that_is_lost_is_not_advised_again():
+    error = defeat(poll(leader=None), poll(leader=3), CtlError("election_lost", ""), is_forced=True)
+    assert error.hint.commands == [Command("doctor")]
+
+
+@pytest.mark.parametrize(
+    ("after", "advice"),
+    [
+        (poll({1: SILENT}), "the others follow node 1"),
+        (poll({1: SILENT, 3: SILENT}), "leader 1 does not answer"),
+        (poll({2: {"last_log": log_id(99)}}, leader=None), "node 1 has a newer log"),
+        (poll(leader=None), "check the disks"),
+    ],
+)
+def test_a_lost_election_that_leaves_no_leader_names_the_likely_cause(after, advice):
+    assert advice in defeat(after, after, CtlError("election_lost", "")).hint
+
+
 # -- heartbeat -------------------------------------------------------------------------------------
 
 
@@ -156,6 +291,43 @@ def test_a_bare_quorum_causes_no_warning(silent, expected):
 
 def test_voters_that_answer_the_leader_are_not_called_missing():
     assert objections(triggers.heartbeat(session(), poll({2: SILENT, 3: SILENT}))) == {}
+
+
+@pytest.mark.parametrize("leader", [1, None])
+def test_the_warning_of_a_lost_quorum_names_a_node_that_still_leads(leader):
+    found = rule(elect(poll({2: STOPPED, 3: STOPPED}, leader=leader)), "quorum")
+    assert ("leads" in found.measured) is (leader is not None)
+
+
+# -- snapshot --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("status", [STOPPED, EMPTY])
+@pytest.mark.parametrize(("dry_run", "expected"), [(True, {"target-runs": "fail"}), (False, {})])
+def test_only_the_dry_run_of_a_snapshot_foresees_a_refusal(status, dry_run, expected):
+    assert objections(triggers.snapshot(session(dry_run=dry_run), poll({3: status}), 3)) == expected
+
+
+@pytest.mark.parametrize(("code", "message"), [("blank", "node 3 is empty"), ("snapshot_deferred", "its own words")])
+def test_only_the_refusal_of_a_blank_node_is_explained(code, message):
+    mine = session()
+    mine.engine.snapshot.side_effect = CtlError(code, "its own words")
+    with pytest.raises(CtlError, match=message):
+        triggers.snapshot(mine, poll({3: EMPTY}), 3).send()
+
+
+@pytest.mark.parametrize(
+    ("observed", "words", "advised"),
+    [
+        (poll({3: EMPTY}, targets={3: {"state": "snapshot"}}), "snapshot", WAIT),
+        (poll({3: EMPTY}), "is empty", Command("doctor")),
+        (poll({3: {"applied": None}}), "no entry yet", Command("doctor")),
+        (poll({3: {"applied": None}}, leader=None), "no leader", Command("trigger elect")),
+    ],
+)
+def test_a_node_without_data_has_its_reason_and_remedy(observed, words, advised):
+    why, hint = without_data(observed, observed.status(3))
+    assert (words in why, hint.commands[-1]) == (True, advised)
 
 
 # -- purge -----------------------------------------------------------------------------------------
@@ -239,6 +411,12 @@ def test_a_purge_that_is_already_done_needs_neither_a_snapshot_nor_an_engine(upt
     assert objections(purge(upto, purged=log_id(10), snapshot=None, **STOPPED)).keys() == failed
 
 
+@pytest.mark.parametrize(("status", "words"), [(EMPTY, "is empty"), (EMPTY | STOPPED, "has no snapshot")])
+def test_a_purge_calls_only_a_running_node_empty(status, words):
+    found = rule(purge(40, **status), "snapshot-covers")
+    assert (found.verdict, words in found.measured) == ("fail", True)
+
+
 def test_a_snapshot_of_one_entry_counts_as_a_snapshot():
     assert objections(purge(40, snapshot=log_id(1))) == {}
 
@@ -274,6 +452,14 @@ def test_an_observed_purge_says_if_it_was_cut(upto, is_cut):
     assert ("up to 50" in seen, "asked" in seen) == (True, is_cut)
 
 
+@pytest.mark.parametrize(("snapshots", "adds_remark"), [(False, False), (True, True)])
+def test_a_report_says_what_was_asked_only_if_the_node_was_sent_a_lower_limit(snapshots, adds_remark):
+    mine = session()
+    mine.engine.purge_log.return_value = ActionReply(action="purge_log", node=1, observed=True, detail="purged")
+    detail = purge_log(mine, poll(), 1, 999, strict=False, snapshots=snapshots).send().detail
+    assert (detail.startswith("purged"), "asked for 999" in detail) == (True, adds_remark)
+
+
 # -- transfer --------------------------------------------------------------------------------------
 
 
@@ -305,7 +491,7 @@ def test_a_lag_of_one_entry_decides_between_successors():
 
 
 def test_a_voter_that_only_the_leader_reaches_is_preferred_to_a_drained_one():
-    observed = poll({2: {"runtime_config": {"enable_elect": False}}, 3: SILENT})
+    observed = poll({2: DRAINED, 3: SILENT})
     assert best_successor(observed, [2, 3]) == 3
 
 
@@ -314,8 +500,33 @@ def test_the_target_of_a_transfer_may_lag_up_to_the_limit(lag, expected):
     assert objections(transfer(poll(targets={2: {"lag": lag}}))) == expected
 
 
+@pytest.mark.parametrize(("lag", "advised"), [(7, []), (LAG_MAX + 1, [WAIT])])
+def test_a_transfer_names_the_lag_and_advises_to_wait_if_it_is_too_high(lag, advised):
+    found = rule(transfer(poll(targets={2: {"lag": lag}})), "target-caught-up")
+    assert (str(lag) in found.measured.replace(",", ""), found.hint.commands) == (True, advised)
+
+
+@pytest.mark.parametrize(("status", "helps"), [(RECOVERING, True), (STOPPED, False)])
+def test_waiting_for_an_absent_target_is_advised_only_if_it_helps(status, helps):
+    assert (WAIT in rule(transfer(poll({2: status})), "target-reachable").hint.commands) is helps
+
+
+@pytest.mark.parametrize(
+    ("observed", "advised"),
+    [
+        (poll({2: STOPPED}, voters=(1, 2)), "doctor"),
+        (poll(voters=(1,), learners=(2, 3)), "member promote 2"),
+        (poll(voters=(1,)), "member add"),
+    ],
+)
+def test_a_leader_without_a_successor_is_told_how_to_get_one(observed, advised):
+    with pytest.raises(CtlError) as caught:
+        transfer(observed, None)
+    assert advised in caught.value.hint
+
+
 def test_a_transfer_to_the_leader_does_not_judge_its_fitness():
-    assert objections(transfer(poll({1: {"alarms": [{"code": "state_damaged"}]}}), 1)) == {}
+    assert objections(transfer(poll({1: DAMAGED}), 1)) == {}
 
 
 def test_a_voter_is_not_advised_to_be_promoted():
@@ -345,6 +556,15 @@ def test_a_transfer_says_whether_its_target_takes_part(given, flow, words):
     assert words in rule(transfer(observed), "target-reachable").measured
 
 
+@pytest.mark.parametrize(
+    ("leader_says", "flow", "words"),
+    [(stalled(2), "snapshot", "snapshot"), (stalled(2), "replicate", "stalled"), ({}, "snapshot", "answers")],
+)
+def test_a_target_that_waits_for_a_snapshot_is_not_called_stalled(leader_says, flow, words):
+    observed = poll({1: leader_says}, targets={2: {"state": flow}})
+    assert words in rule(transfer(observed), "target-reachable").measured
+
+
 def test_a_target_that_was_not_polled_counts_as_unreachable():
     assert objections(transfer(Observation(nodes=poll().nodes[:2]), 3)) == {"target-reachable": "fail"}
 
@@ -359,6 +579,7 @@ def test_the_error_for_a_non_member_says_if_such_a_node_runs(nodes, runs):
     with pytest.raises(CtlError) as caught:
         transfer(poll(nodes), 4)
     assert (caught.value.code, "running" in caught.value.message) == ("node_not_found", runs)
+    assert ("member add" in caught.value.hint) is runs
 
 
 # -- allow-next-revert -----------------------------------------------------------------------------
@@ -403,6 +624,26 @@ def test_the_leader_cannot_be_allowed_to_revert():
     assert objections(revert(poll(leader=3))) == {"target-not-leader": "fail"}
 
 
+@pytest.mark.parametrize(("nodes", "advised"), [({}, "transfer-leader"), ({1: STOPPED, 2: STOPPED}, "doctor")])
+def test_a_leader_that_is_to_revert_is_advised_to_hand_over_if_it_can(nodes, advised):
+    assert advised in rule(revert(poll(nodes, leader=3)), "target-not-leader").hint
+
+
+@pytest.mark.parametrize("observed", [poll({2: STOPPED}, leader=None), poll({2: STOPPED}, voters=(1, 2), learners=(3,))])
+def test_only_a_voter_under_a_leader_is_said_to_be_needed_for_the_quorum(observed):
+    assert "quorum-without-target" not in objections(revert(observed))
+
+
+@pytest.mark.parametrize(
+    ("permitted", "verdict", "words"), [([], "ok", "none"), ([4], "ok", "4"), ([4, 5], "fail", "4 and 5")]
+)
+def test_two_voters_of_five_may_revert(permitted, verdict, words):
+    observed = poll(voters=(1, 2, 3, 4, 5), targets={node: {"revert_armed": True} for node in permitted})
+    found = rule(revert(observed), "few-reverts")
+    assert (found.verdict, found.measured.endswith(words)) == (verdict, True)
+    assert found.hint.commands == [Command("trigger allow-next-revert", to=node, no_allow=True) for node in permitted]
+
+
 def test_a_revocation_causes_no_warning():
     assert objections(revert(poll({2: RECOVERING}), allow=False)) == {}
 
@@ -422,6 +663,11 @@ def run_on(node: int) -> RunSummary:
 def test_only_the_start_of_a_stopped_engine_needs_confirmation(status, tier, words):
     action = start(poll({3: status}))
     assert (action.tier, words in steps(action)) == (tier, True)
+
+
+@pytest.mark.parametrize("drained", [2, 3])
+def test_a_start_says_if_it_ends_a_drain(drained):
+    assert ("ends the drain" in steps(start(poll({3: STOPPED} | {drained: STOPPED | DRAINED})))) is (drained == 3)
 
 
 def test_an_engine_that_a_run_has_stopped_starts_only_with_an_override():
@@ -453,6 +699,19 @@ def test_an_explanation_without_a_leader_shows_the_failed_rule(name):
     assert (action.node, objections(action)["one-leader"]) == (None, "fail")
 
 
+@pytest.mark.parametrize(
+    ("name", "at_goal"),
+    [
+        ("elect", poll(leader=2)),
+        ("snapshot", poll({3: {"snapshot": log_id(100)}})),
+        ("transfer", poll(leader=2)),
+        ("revert", poll(targets={3: {"revert_armed": True}})),
+    ],
+)
+def test_a_trigger_has_work_unless_its_goal_is_reached(name, at_goal):
+    assert (PLANS[name](poll()).has_work, PLANS[name](at_goal).has_work) == (True, False)
+
+
 @pytest.mark.parametrize("name", PLANS)
 def test_no_effect_is_seen_while_no_node_answers(name):
     action, after = PLANS[name](poll()), poll(dict.fromkeys((1, 2, 3), SILENT))
@@ -477,6 +736,7 @@ def test_an_effect_is_seen_once_the_node_has_reached_the_goal(name, short, reach
     [
         (STOPPED, "node 3 has a stopped engine"),
         (STOPPED | {"fatal": "no space left"}, "node 3 has a stopped engine (no space left)"),
+        (EMPTY, "node 3 is empty"),
         (SILENT, "does not answer (connection refused)"),
         (None, "does not answer (no answer)"),
         (NodeError(NO_TIME, "too late"), "not polled (too late)"),

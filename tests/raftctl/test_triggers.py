@@ -597,7 +597,15 @@ def test_force_campaigns_only_if_the_handover_has_certainly_failed(cluster, raft
 
 def test_force_sends_nothing_more_to_a_node_that_won_late(cluster, raftctl, clock):
     cluster.answers(HANDOVER, lambda _request: cluster.lead(2, 3) or problem(409, "transfer_timed_out"))
-    assert (raftctl(FORCE).data["leader"], cluster.paths) == (2, [HANDOVER])
+    data = raftctl(FORCE).data
+    assert (data["leader"], data["changed"], cluster.paths) == (2, True, [HANDOVER])
+
+
+def test_force_reports_a_change_if_its_campaign_finds_that_the_handover_has_worked(cluster, raftctl, clock):
+    cluster.answers(HANDOVER, *(problem(409, "transfer_timed_out") for _ in range(3)))
+    cluster.answers(CAMPAIGN, lambda _request: cluster.lead(2, 3) or cluster.done(2, "elect", changed=False))
+    assert raftctl(FORCE).data["changed"]
+    assert cluster.mutations[-1][2:] == (CAMPAIGN, {"pre_vote": False})
 
 
 def test_force_campaigns_without_a_leader(cluster, raftctl):

@@ -5,8 +5,9 @@ from __future__ import annotations
 import httpx
 import pytest
 
+from raft_engine.common.limits import LAG_MAX
 from tests.messages import advised, mentions
-from tests.raftctl.fake_cluster import REFUSED, log_id, problem, url
+from tests.raftctl.fake_cluster import REFUSED, log_id, node_of, problem, url
 
 FORCE = "trigger elect --node 3 --force --yes --confirm demo -o json"
 HANDOVER, CAMPAIGN = "/v1/trigger/transfer-leader", "/v1/trigger/elect"
@@ -48,6 +49,21 @@ def test_the_loser_of_an_election_points_to_the_newer_log(cluster, raftctl):
 def test_force_gives_up_a_node_that_gets_no_closer(cluster, raftctl, clock):
     cluster.target(3).update(state="snapshot")
     assert (raftctl(FORCE, code=5).error["code"], cluster.mutations) == ("target_lagging", [])
+
+
+@pytest.mark.parametrize(("option", "code", "paths"), [("", 0, [HANDOVER]), ("--timeout 30s", 5, [])])
+def test_force_waits_for_a_node_that_gets_closer_unless_a_time_is_named(cluster, raftctl, clock, option, code, paths):
+    target = cluster.target(3)
+    target["lag"] = LAG_MAX + 100
+
+    def catch_up_slowly(request):
+        if node_of(request) == 1:
+            clock.sleep(1)
+            target["lag"] -= 1
+
+    cluster.hooks.append(catch_up_slowly)
+    raftctl(f"{FORCE} {option}", code=code)
+    assert cluster.paths == paths
 
 
 def test_force_starts_no_campaign_of_a_node_that_lacks_committed_entries(cluster, raftctl, clock):
