@@ -70,6 +70,24 @@ def test_what_the_voters_report_of_the_leader_is_shown(observed, words):
     assert mentions(one_leader(observed).measured, *words)
 
 
+@cases(
+    "observed, words",
+    {
+        "no quorum": (poll(leader=None, silent=[1, 2]), ["there is no leader", "1 of 3"]),
+        "a quorum": (poll(leader=None), ["3 voters", "no node"]),
+        "the silent leader has a follower": (poll(silent=[1, 2]), ["1 voter ", "node 1 leads"]),
+    },
+)
+def test_a_missing_leader_is_blamed_on_the_voters_only_if_the_quorum_is_certainly_lost(observed, words):
+    assert mentions(one_leader(observed).measured, *words)
+
+
+@pytest.mark.parametrize(("own", "ending"), [(LEADERLESS, "; the leader cannot reach node 2"), ({}, "leads term 2")])
+def test_a_voter_that_is_cut_off_is_named_if_the_voters_disagree(own, ending):
+    measured = one_leader(poll(own={2: own}, replication={2: UNREACHABLE})).measured
+    assert (measured.startswith("3 voters"), measured.endswith(ending)) == (True, True)
+
+
 @pytest.mark.parametrize(("silent", "advised"), [([1], ["doctor"]), ([1, 2], [])])
 def test_an_election_is_expected_only_with_a_quorum(silent, advised):
     assert commands(one_leader(poll(silent=silent))) == advised
@@ -309,6 +327,11 @@ def test_discarded_data_counts_as_free_space(target, store, old_bytes):
     assert {"without the old data" in one.measured for one in found} == {old_bytes > 0}
 
 
+def test_without_a_leader_the_target_needs_the_reserve_whatever_it_discards():
+    polls = [poll(leader=None, own={3: {"free_bytes": free}}) for free in (SPACE_RESERVE_BYTES - 1, SPACE_RESERVE_BYTES)]
+    assert [enough_space(observed, 3, discards=True).verdict for observed in polls] == ["fail", "ok"]
+
+
 def test_data_that_is_kept_does_not_count_as_free_space():
     found = enough_space(lacking(1), 3)
     assert found.verdict == "fail"
@@ -320,7 +343,7 @@ def test_data_that_is_kept_does_not_count_as_free_space():
     {
         "little is missing": (lacking(7), False, "free 7 B on node 3", DISCARD),
         "discarding is just enough": (lacking(OLD_FILE), False, "or give up", DISCARD),
-        "discarding is not enough": (lacking(OLD_FILE + 7), False, "or free only 7 B, and give up", DISCARD),
+        "discarding is not enough": (lacking(OLD_FILE + 1), False, "or free only 1 B, and give up", DISCARD),
         "discarding saves a tenth": (lacking(70, {"kv": STORE | {"file_bytes": 7}}), False, "only 63 B", DISCARD),
         "discarding saves too little": (lacking(71, {"kv": STORE | {"file_bytes": 7}}), False, "free 71 B", []),
         "the run discards already": (lacking(OLD_FILE + 7), True, "free 7 B on node 3", []),
@@ -393,7 +416,7 @@ def test_the_other_voters_that_are_away_are_named(silent, ending):
     assert voters_up_without(poll(silent=silent), 3).endswith(ending)
 
 
-@pytest.mark.parametrize(("own", "advised"), [({}, []), (BLANK, ["recover plan REPORT"])])
+@pytest.mark.parametrize(("own", "advised"), [({}, []), (STOPPED, []), (BLANK, ["recover plan REPORT"])])
 def test_two_voters_are_told_of_a_recovery_only_for_a_lost_directory(own, advised):
     assert commands(quorum_without_target(poll(2, own={2: own}), 2)) == advised
 
@@ -410,8 +433,9 @@ def test_a_fenced_node_need_not_know_the_voters():
     assert config_settled(poll(5, own={2: outdated}, replication={2: REVERTED}), 3).verdict == "ok"
 
 
-def test_a_member_that_lacks_data_leads_to_doctor():
-    assert commands(no_other_recovering(poll(own={2: BLANK}), 3)) == ["doctor"]
+@pytest.mark.parametrize(("own", "advised"), [({}, []), (BLANK, ["doctor"])])
+def test_a_member_that_lacks_data_leads_to_doctor(own, advised):
+    assert commands(no_other_recovering(poll(own={2: own}), 3)) == advised
 
 
 def test_only_the_ill_voters_are_named():

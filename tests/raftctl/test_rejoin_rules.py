@@ -7,6 +7,7 @@ import pytest
 from raftctl.checks.findings import LockHolder
 from raftctl.checks.rejoin_rules import (
     blank_rules,
+    comparable,
     quorum_stays,
     rejoin_rules,
     rules_to_start,
@@ -35,6 +36,8 @@ DIRECTORY_GONE = {"fatal": "moved", "fatal_code": "directory_gone"}
 EARLIER_INCARNATION = {"incarnation": "e" * 32}
 NO_MEMBER = {"configs": [[1, 2]], "incarnations": {}}
 DRAINED = {"runtime_config": {"enable_elect": False}}
+OLD_PROGRAM = {"application": "shop 1"}
+NEW_PROGRAM = {"application": "shop 2"}
 DEAD = poll(silent=[3], replication={3: UNREACHABLE})
 
 
@@ -104,6 +107,26 @@ def test_a_node_with_a_new_directory_is_sent_to_a_blank_rejoin(fields):
     assert "is new" in found.hint
 
 
+def test_a_directory_is_not_called_new_if_no_incarnation_is_expected():
+    found = identity(poll(membership={"incarnations": {}}))
+    assert (found.verdict, found.measured.endswith("none expected"), commands(found)) == ("fail", True, [])
+
+
+@cases(
+    "changes, warned_of",
+    {
+        "the leader sends the data": ({"leader": 1}, ["node 1"]),
+        "the leader runs the same program": ({"leader": 2}, []),
+        "any other voter may succeed the node": ({"leader": 3}, ["node 1"]),
+        "no leader": ({"leader": None}, []),
+        "the node is silent": ({"silent": [3]}, []),
+    },
+)
+def test_a_source_with_another_program_is_warned_of(changes, warned_of):
+    observed = poll(own={1: OLD_PROGRAM, 2: NEW_PROGRAM, 3: NEW_PROGRAM}, **changes)
+    assert [found.measured.partition(" runs")[0] for found in comparable(observed, 3)] == warned_of
+
+
 def test_a_wiped_node_that_kept_its_vote_is_still_the_known_member():
     found = identity(poll(own={3: RECOVERING}, replication={3: REVERTED}))
     assert (found.verdict, commands(found)) == ("ok", [])
@@ -152,6 +175,11 @@ def test_every_quorum_must_include_a_holder_of_the_barrier(observed, target, ver
 @pytest.mark.parametrize(("voters", "target", "is_alone"), [(1, 1, True), (1, 2, False), (2, 1, False)])
 def test_only_a_single_voter_is_told_that_it_has_no_others(voters, target, is_alone):
     assert ("no others" in holders(poll(voters, learners=1), target).hint) == is_alone
+
+
+@pytest.mark.parametrize(("own", "may_grow"), [({}, True), (STOPPED, False)])
+def test_a_single_voter_is_advised_to_grow_only_while_it_is_up(own, may_grow):
+    assert ("member add" in holders(poll(1, own={1: own}), 1).hint) == may_grow
 
 
 @pytest.mark.parametrize(("silent", "advised"), [([], []), ([2], ["doctor"])])
