@@ -16,6 +16,7 @@ from raft_engine.errors import ConfigError
 from raft_engine.runtime.cross_thread import awaited_result_of, check_process, result_of, submit
 
 LAST_WORD_S = 0.5
+"""How long the remaining tasks get to finish after `stop`, before they are cancelled."""
 T = TypeVar("T")
 
 
@@ -39,7 +40,7 @@ class EngineThread:
         asyncio.set_event_loop(self._loop)
         self._loop.run_until_complete(self._stopping.wait())
         rest = asyncio.all_tasks(self._loop)
-        if rest:  # let the callers that wait for these tasks see the cancellation
+        if rest:  # the loop runs until each task has ended, so that each waiting caller gets an outcome
             _, rest = self._loop.run_until_complete(asyncio.wait(rest, timeout=LAST_WORD_S))
         for task in rest:
             task.cancel()

@@ -33,6 +33,7 @@ class EnginesWatch:
         self._home = Home()
         self._watch: MetricsWatch | None = None
         self._versions_before = 0
+        """The versions that earlier engines have used up, so that `version` never goes back."""
         self._changed = asyncio.Event()
         self._is_closed = False
 
@@ -70,6 +71,7 @@ class EnginesWatch:
         return metrics
 
     def _is_between(self, metrics: RaftMetrics) -> bool:
+        """Return whether the engine has stopped, and another one is expected to start."""
         return metrics.state is ServerState.SHUTDOWN and not (self._is_closed or self.failure())
 
     async def wait_change(self, version: int, timeout_s: float) -> RaftMetrics:

@@ -15,8 +15,8 @@ from raft_engine.types.metrics import Outline, RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 ANNOUNCE_S = 0.002
-"""A leader reports a commit after this time, unless its next write carries the news. Otherwise a
-caller that waits at a follower would wake only with the next heartbeat.
+"""How long after a write the leader sends the new commit index to its followers, unless another write
+carries it first. Without that message, a caller at a follower would wait for the next heartbeat.
 """
 
 
@@ -63,6 +63,7 @@ class Forwarder(WriteForwarder):
         self.raft._loop.announce_commit()  # noqa: SLF001 (not for applications)
 
     async def _pass_on(self, seen: Outline | RaftMetrics, data: bytes, attempt: Attempt) -> WriteOutcome:
+        """Send a write to the leader, and return this node's own result once it has applied the entry."""
         check_in_service(seen)
         number = self.results.begin(seen.applied.index)
         try:

@@ -67,18 +67,21 @@ class ServiceRaft(Raft):
         self._close = close
         self._make_app = management_app
         self._exclusion = exclusion
+        # `ApplicationHost` sets the attributes that have no value here.
         self.forwarder: Forwarder
         self.thread: EngineThread | None = None
         """The thread that runs only this engine, if there is one."""
         self.look: Look
         self.ask_member: Ask
-        self._ways: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
+        self._writes_by_loop: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
         self._client: object = self
+        """The handle that the application uses: this object, or the `SyncRaft` around it."""
         self.queries: QueryWatch
+        """Runs the queries of callers that wait for a lock or a queue."""
         self.value_queries: QueryWatch
-        """The queries of `watch`. Their pauses must not delay the waiters for locks and queues in `queries`."""
+        """Runs the queries of `watch`. They may be slow, so they are kept apart from `queries`."""
         self.before_shutdown: Callable[[], Awaitable[None]] | None = None
-        """Makes the last writes of the recipes."""
+        """Called while the engine can still write. The recipes use it to release their locks."""
         self._ending: asyncio.Task[None] | None = None
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:
@@ -155,28 +158,28 @@ class ServiceRaft(Raft):
         if timeout_s is not None and type(timeout_s) is not int:
             timeout_s = number("timeout_s", timeout_s)
         loop = asyncio.get_running_loop()
-        way = self._ways.get(loop) or self._new_way(loop)
-        answer = way.begin(data, timeout_s)
+        writes = self._writes_by_loop.get(loop) or self._connect_loop(loop)
+        answer = writes.begin(data, timeout_s)
         try:
             outcome = await answer
         except TimeoutError:
             outcome = timed_out(timeout_s, self.why_not_committed())
         finally:
-            way.end(answer, timeout_s)
+            writes.end(answer, timeout_s)
         if isinstance(outcome, WriteOutcome):
             return outcome
         raise self._error(outcome, refused)
 
-    def _new_way(self, loop: asyncio.AbstractEventLoop) -> HandedOverWrites:
+    def _connect_loop(self, loop: asyncio.AbstractEventLoop) -> HandedOverWrites:
         """Connect another event loop, and forget closed loops. A program may start a new loop for
         each write.
         """
         check_process(self._home.process)
-        for known in self._ways.copy():
-            if known.is_closed():
-                self._ways.pop(known, None)
-        way = self._ways[loop] = HandedOverWrites(self.submit_write, self._home.loop)
-        return way
+        for earlier in self._writes_by_loop.copy():
+            if earlier.is_closed():
+                self._writes_by_loop.pop(earlier, None)
+        writes = self._writes_by_loop[loop] = HandedOverWrites(self.submit_write, self._home.loop)
+        return writes
 
     async def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
         """Return the result of `work(raft)`, a coroutine that runs on the engine's event loop.
@@ -267,7 +270,7 @@ class ServiceRaft(Raft):
                 `may_pass`, the node returns by itself unless you shut it down.
         """
         await super().wait_closed()
-        while not self.is_closed:  # the node has returned before this caller saw the failure
+        while not self.is_closed:  # a new engine started before this caller saw the failure of the old one
             await super().wait_closed()
         failure = self._engines.failure()
         if failure:

@@ -44,7 +44,13 @@ _HINTS: Final = {
     "tls_not_required": 'pass "mode": "require" in tls= on every node, and restart the nodes one at a time',
     "expired_accepted": "renew the expired certificates, remove accept_expired from tls=, and restart the node",
 }
-"""The usual hints of these alarms need a node.toml, or a SIGHUP, which would end an application."""
+"""The hints that replace the usual hints of these alarms in an application. The usual hints refer to
+node.toml, which an application lacks, or to SIGHUP, which would end it.
+"""
+
+
+def _with_application_hint(alarm: Alarm) -> Alarm:
+    return Alarm(alarm.code, alarm.detail, _HINTS[alarm.code], alarm.node) if alarm.code in _HINTS else alarm
 
 
 class ApplicationHost(Host):
@@ -97,10 +103,12 @@ class ApplicationHost(Host):
         raft = self.node.raft
         machine = self._machine and self._machine.inner
         try:
-            if raft is not None:
-                raft.submit_forwarded(machine._raft_forwarded(data) if isinstance(machine, ServedMachine) else data, done)  # noqa: SLF001 (a subclass may have any public name)
+            if raft is None:
+                done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
                 return
-            done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
+            if isinstance(machine, ServedMachine):
+                data = machine._raft_forwarded(data)  # noqa: SLF001 (a subclass may have any public name)
+            raft.submit_forwarded(data, done)
         except Rejected as error:
             done(Refusal(RefusalCode.TARGET_REFUSED, str(error)))
         except RaftError as error:
@@ -110,7 +118,8 @@ class ApplicationHost(Host):
         self._machine = self._maker.make()
         self.node.member.kind.admit(machine_kind(self._machine.inner))
         self.node.store = self._machine.keys
-        program_of(self._machine.inner)  # read the class and its source before the engine starts
+        # This call fills caches. Reading the class and its source later would delay a running engine.
+        program_of(self._machine.inner)
         return self._machine
 
     def engine_started(self, raft: Raft) -> None:
@@ -178,14 +187,14 @@ class ApplicationHost(Host):
         return next((alarm for alarm in self.node.member.alarms if alarm.code in _EXCLUDING), None)
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
-        known = [Alarm(one.code, one.detail, _HINTS[one.code], one.node) if one.code in _HINTS else one for one in of_node]
+        alarms = [_with_application_hint(alarm) for alarm in of_node]
         if self._handle is not None:
-            known += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
+            alarms += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
         if self.application and self._ahead_s() > AHEAD_S_MAX:
             detail = f"now_ms of the replicated class is more than {AHEAD_S_MAX} s ahead of this node's clock"
             hint = "correct the members' clocks; if the alarm stays, call raft_engine.reset_time(app) from any client"
-            known.append(Alarm("time_ahead", detail, hint, self.node.node_id))
-        return tuple(known)
+            alarms.append(Alarm("time_ahead", detail, hint, self.node.node_id))
+        return tuple(alarms)
 
     def _ahead_s(self) -> float:
         """Return how far the time of the replicated class is ahead of this node's clock."""
@@ -199,7 +208,8 @@ class ApplicationHost(Host):
         if self._announcing is not None:
             self._announcing.cancel()
         if self._handle is not None:
-            self._handle.forwarder.is_closed = lambda: True  # a renewed long poll must not wait for another engine
+            # The handle is marked as closed only later. Until then, a new read would wait for another engine.
+            self._handle.forwarder.is_closed = lambda: True
             self._handle.forwarder.close()
 
     async def close(self) -> None:

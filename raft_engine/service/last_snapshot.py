@@ -5,9 +5,11 @@ the running engine would miss the entries that are applied meanwhile. So this sn
 the engine has ended, when leadership is handed over and every caller has its answer. If it fails, or
 the process is killed, the next start replays the log as after a crash.
 
-A node that has only computed the commands of other code again takes none. So a start with the right
-version undoes a start with a wrong one. Nor does a node take a snapshot that may lack some of its state,
-because the log is enough.
+In two cases the log is safer than a snapshot, and the node takes none:
+
+- The latest commands were written by another version of the code, and this node has only replayed them.
+  If it was started with the wrong version by mistake, the right version can still replay them.
+- The snapshot may lack a part of the state that a replay would restore.
 """
 
 from __future__ import annotations
@@ -62,13 +64,14 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
     try:
         if isinstance(machine, DurableStateMachine):
             await in_thread(machine.make_durable)
-        elif applied > covered and machine.inner.applied() == BEFORE_LOG:
+        elif applied > covered and machine.inner.applied() == BEFORE_LOG:  # new entries, and a state only in memory
             async with asyncio.timeout(LIMIT_S):
                 chunks = _unless_empty(machine, await _view(machine))
                 first = await in_thread(next, chunks, None)  # a generator may do all its work here
             if isinstance(machine.inner, ServedMachine) and (reason := machine.inner._raft_why_log_is_safer()):  # noqa: SLF001 (a subclass may have any public name)
                 raise SnapshotDeferred(reason)  # noqa: TRY301 (one warning for all causes)
-            # This thread is never left behind, because it could replace a file of the directory's next owner.
+            # This step is outside the timeout, and `_until` ends it from within. A thread that was
+            # abandoned here could replace a file after another process has taken over the directory.
             await in_thread(engine.snapshots.build, applied, membership, _until(deadline, prefixed(first, chunks)))
     except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
         logger.warning(
@@ -79,7 +82,7 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
 
 
 async def _view(machine: StateMachine) -> Iterator[bytes]:
-    """Call `snapshot` where a running engine would call it."""
+    """Call `snapshot` on the loop or in a thread, as a running engine would."""
     if not (isinstance(machine, MayTakeLong) and machine.may_take_long()):
         with suppress(NeedsThread):
             return iter(machine.snapshot())

@@ -18,6 +18,9 @@ replaced the entry.
 class LocalResults:
     """Keeps the results of all entries since the oldest forwarded write that is still in progress.
 
+    A follower may apply a forwarded write before the leader's reply says which index it has. So every
+    result is kept until then. This object also tells `QueryWatch` when entries are applied.
+
     `note` and `skip` may be called in any thread.
     """
 
@@ -35,6 +38,7 @@ class LocalResults:
         self._changed = asyncio.Event()
         self._is_watched = False
         self.are_wanted = False
+        """Whether a write or a watch is waiting, so that the state machine has to call `note`."""
 
     def watch(self) -> asyncio.Event:
         """Return an event that is set when further entries are applied, or earlier."""
@@ -76,16 +80,18 @@ class LocalResults:
         return self._by_index[index]
 
     def note(self, entries: Sequence[Entry], results: Sequence[object]) -> None:
-        known = dict(zip([int(entry.index) for entry in entries], results, strict=True))
+        """Record the results of entries that were just applied."""
+        by_index = dict(zip([int(entry.index) for entry in entries], results, strict=True))
         call_soon = self._loop.call_soon if get_ident() == self._thread else self._loop.call_soon_threadsafe
-        call_soon(self._add, known, 0)
+        call_soon(self._add, by_index, 0)
 
     def skip(self, last_log_id: LogId) -> None:
+        """Record that a snapshot has replaced the entries up to `last_log_id`, whose results are unknown."""
         self._loop.call_soon_threadsafe(self._add, {}, int(last_log_id.index))
 
-    def _add(self, known: dict[int, object], skipped_to: int) -> None:
+    def _add(self, by_index: dict[int, object], skipped_to: int) -> None:
         if self._open:
-            self._by_index.update(known)
+            self._by_index.update(by_index)
         self._skipped_to = max(self._skipped_to, skipped_to)
         self.wake()
 

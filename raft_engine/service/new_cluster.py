@@ -102,15 +102,21 @@ def state_kind_of(state_machine: MachineSource) -> StateKind:
     come before the application's state.
     """
     with TemporaryDirectory() as empty:
-        is_made = is_object(state_machine)
-        machine = cast("StateMachine", state_machine) if is_made else MachineMaker(state_machine, Path(empty)).make().inner
+        is_instance = is_object(state_machine)
+        machine = (
+            cast("StateMachine", state_machine) if is_instance else MachineMaker(state_machine, Path(empty)).make().inner
+        )
         name = kind_of(machine)
         kind = machine_kind(machine)
     return StateKind(name, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of, machine=kind)
 
 
 def _as_of(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield a snapshot with another last entry in raftctl's keys, and in a store that the application runs."""
+    """Yield the chunks of a snapshot, changed so that they name `last` as their last entry.
+
+    Two parts of a snapshot may name an entry: raftctl's keys, which come first, and the application's
+    state, if that is a key-value store. Any other data is passed on unchanged.
+    """
     rest = iter(chunks)
     first = next(rest, None)
     if first is not None and first.startswith(MARK):

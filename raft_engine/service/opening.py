@@ -129,7 +129,9 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
     host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
     try:
         node = await Node.open(config, host)
-    except Damaged as error:  # an application cannot start with its engine stopped
+    except Damaged as error:
+        # The hint may say to run `serve` with its engine stopped, which an application cannot do.
+        # In that case, keep the advice before the first command, and suggest a new incarnation.
         steps = steps_of(error.hint)
         if all(step.command != tuple(SERVE_STOPPED.split()) for step in steps):
             raise

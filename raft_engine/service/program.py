@@ -19,9 +19,11 @@ from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import MachineKind
 
 _LIBRARIES = ("raft_engine", "abc", "typing")
-"""The snapshot of a class does not depend on the release of the engine or of Python."""
+"""The packages whose base classes are left out of a state machine's version. An upgrade of the engine
+or of Python does not change the application's snapshots.
+"""
 _SEARCHED_MAX = 1000
-"""The number of a state machine's nearest objects among which a wrapped store is looked for."""
+"""The most objects that are searched to find a key-value store inside a state machine."""
 
 
 def machine_kind(machine: StateMachine) -> MachineKind:
@@ -31,7 +33,7 @@ def machine_kind(machine: StateMachine) -> MachineKind:
     if isinstance(machine, ServedMachine):
         return MachineKind.REPLICATED
     has_files = machine.applied() != BEFORE_LOG or isinstance(machine, DurableStateMachine)
-    # The search comes second, as a wrapper may open its store at the first use.
+    # Search only after the call of `applied`, because a wrapper may open its store at its first use.
     wraps_store = any(KeyValueStore in type(part).__mro__ for part in _nearest_objects(machine))
     if kind_of(machine) == STATE_MACHINE or wraps_store:
         return MachineKind.BUILT_ON_STORE
@@ -41,7 +43,7 @@ def machine_kind(machine: StateMachine) -> MachineKind:
 def _nearest_objects(machine: StateMachine) -> list[object]:
     """Return a state machine and what it refers to, breadth first."""
     parts: list[object] = [machine]
-    for part in parts:
+    for part in parts:  # the list grows during the loop
         if not issubclass(type(part), type | ModuleType | FunctionType):  # these lead to the whole program
             parts.extend(gc.get_referents(part)[: _SEARCHED_MAX - len(parts)])
     return parts
@@ -51,9 +53,11 @@ def program_of(machine: StateMachine) -> str:
     """Return a name that changes with the state machine's version.
 
     A replicated class names its own version. For any other state machine, the name is derived from
-    the source files of its class and base classes. The ending says what the digests cover
-    (`common/programs.py`). It also keeps a member of 0.4.0 from comparing its digest with this
-    node's, and leaving service over the difference.
+    the source files of its class and base classes.
+
+    The last part of the name says what the digests cover (`common/programs.py`). A member of 0.4.0
+    has no such part, so the names differ and it does not compare its digest with this node's.
+    Otherwise it would find a difference, and take itself out of service.
     """
     if isinstance(machine, ServedMachine):
         return f"{machine.raft_program()}/values"

@@ -1,4 +1,11 @@
-"""Queries that wait until their result changes, for callers in this process and in others."""
+"""Queries that wait until their result changes, for callers in this process and in others.
+
+One task runs the waiting queries again after entries were applied. It pauses in proportion to the time
+that they take, so that they cannot slow down the node's writes much.
+
+A *timed* query waits for a lock or a queue. Its result can also change without an entry, because a
+lease expires. Timed queries are short, and have a `QueryWatch` of their own.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +35,16 @@ PAUSE_MIN_S: Final = 0.002
 """The further pause after each pass over the queries, and after each change of threads."""
 PAUSE_MAX_S: Final = 2.0
 CREDIT_S: Final = 0.02
-"""How much of its pauses the watch skips after a quiet time, and after a timed query has answered a
-caller. So cheap queries follow each entry at once while a lock passes from holder to holder.
+"""The total length of the pauses that the watch may skip. It gets this credit after a quiet time, and
+whenever a timed query has answered a caller. So a lock can pass from holder to holder without a pause.
 """
 RUNS_MAX: Final = 65_536
+"""The most queries whose latest run is remembered."""
 
 
 class _Waiting(NamedTuple):
+    """A waiting caller: the fingerprint of the result that it has, and the leader and applied index when it came."""
+
     fingerprint: bytes
     leader: NodeId | None
     applied: int
@@ -56,12 +66,14 @@ class QueryWatch:
         self._results = results
         self._is_timed = is_timed
         self._waiting: dict[bytes, dict[asyncio.Future[Reply | Exception | None], _Waiting]] = {}
+        """The callers of each encoded query, by their futures. A future gets None to end the wait without a change."""
         self._runs: dict[int, tuple[int, int]] = {}
-        """By the hash of a query: the applied index at its latest run, and the hash of the result. Like
-        the pause, this outlasts a long poll, so that a renewed poll causes no run.
+        """The applied index and the hash of the result at the latest run of each query, by the query's hash.
+        This is kept after the callers have left, so that the query need not run when they poll again.
         """
         self._pause_until = 0.0
         self._running: bytes | None = None
+        """The query that is running at this moment."""
         self._task: asyncio.Task[None] | None = None
 
     async def changed(self, data: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply:
@@ -84,7 +96,8 @@ class QueryWatch:
             self._results.wake()
         try:
             await asyncio.wait([changed], timeout=wait_s)
-            while self._running == data and not (changed.done() or self._is_timed):  # a run may outlast any poll
+            # Wait for a run in progress. Otherwise a query that takes longer than a poll would never answer.
+            while self._running == data and not (changed.done() or self._is_timed):
                 await asyncio.wait([changed], timeout=CHECK_S)
         finally:
             del callers[changed]
@@ -107,9 +120,11 @@ class QueryWatch:
         return None if isinstance(seen, RaftMetrics) and seen.state is ServerState.SHUTDOWN else seen.leader
 
     def _is_current(self, data: bytes, caller: _Waiting) -> bool:
+        """Return whether the caller has the result of the latest run, and no entry was applied since that run."""
         return not self._is_timed and self._runs.get(hash(data)) == (self._applied(), hash(caller.fingerprint))
 
     def _pause(self, seconds: float) -> None:
+        """Add to the pause before the next query. A pause may begin up to `CREDIT_S` in the past."""
         self._pause_until = max(self._pause_until, time.monotonic() - CREDIT_S) + min(seconds, PAUSE_MAX_S)
 
     async def _run(self) -> None:
@@ -125,6 +140,7 @@ class QueryWatch:
                 if not self._is_timed:  # timed queries are short, and pause together
                     await asyncio.sleep(self._pause_until - time.monotonic())
             self._pause(PAUSE_MIN_S)
+            # Wait for an entry. Without one, run again only for timed queries, or after a change of the leader.
             while not await wait_set(woken, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)):
                 if self._is_timed or self._leader() != leader:
                     break
@@ -134,7 +150,7 @@ class QueryWatch:
         callers = dict(self._waiting.get(data, {}))
         applied = self._applied()
         members = outline_of(self._raft).membership.membership.nodes
-        found = None
+        new_fingerprint = None
         spent_s = 0.0
         reply: Reply | Exception | None = None
         may_take_long = any(caller.may_take_long for caller in callers.values())
@@ -148,8 +164,8 @@ class QueryWatch:
         if not all(self._is_current(data, caller) for caller in callers.values()):
             self._running = data
             try:
-                reply, found, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
-                self._runs[hash(data)] = applied, hash(found)
+                reply, new_fingerprint, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
+                self._runs[hash(data)] = applied, hash(new_fingerprint)
             except Exception as error:  # noqa: BLE001 (raised in the callers, and the other queries go on)
                 reply = error
             self._running = None
@@ -157,9 +173,11 @@ class QueryWatch:
         leader = self._leader()
         applied = min(applied, self._applied())
         for changed, caller in callers.items():
-            if leader is None or leader != caller.leader or applied < caller.applied:  # a new engine replays the log
+            has_lost_leader = leader is None or leader != caller.leader
+            is_replaying = applied < caller.applied  # a new engine has not reached the caller's state yet
+            if has_lost_leader or is_replaying:
                 settle(changed, None)
-            elif reply is not None and found != caller.fingerprint:
+            elif reply is not None and new_fingerprint != caller.fingerprint:
                 settle(changed, reply)
                 if self._is_timed:
                     self._pause_until = 0.0

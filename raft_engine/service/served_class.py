@@ -35,15 +35,15 @@ def load_class(name: str) -> MachineSource:
         if not sys.flags.safe_path:
             sys.path.insert(0, os.getcwd())  # noqa: PTH109 (a string is needed)
     try:
-        found = pkgutil.resolve_name(SHARED if name == "Shared" else name)
+        loaded = pkgutil.resolve_name(SHARED if name == "Shared" else name)
     except Exception as error:
         problem = f"--state-machine {name} cannot be loaded: {type(error).__name__}: {error}"
         if isinstance(error, ImportError):
             problem += "; start the node in the directory with that module, or set PYTHONPATH"
         raise ConfigError(problem) from error
-    if not isinstance(found, type) or not all(hasattr(found, method) for method in _METHODS):
+    if not isinstance(loaded, type) or not all(hasattr(loaded, method) for method in _METHODS):
         raise ConfigError(f"--state-machine {name} is not a class derived from Replicated, or with {', '.join(_METHODS)}")
-    return found
+    return loaded
 
 
 def state_kind_named(name: str) -> StateKind:

@@ -1,7 +1,9 @@
 """Wraps an application's state machine for the engine.
 
-The wrapper hides raftctl's entries from the application, and a new machine is created when the
-state must be replaced.
+raftctl writes two kinds of entries into an application's log: writes of its own keys, such as the
+lock of the runbooks, and requests for a digest. The wrapper, `ServiceMachine`, applies these and hides
+them from the application. It also keeps reads apart from `apply`, and moves slow work off the event
+loop. `MachineMaker` provides an empty state machine each time that the node starts an engine.
 
 A snapshot consists of the application's chunks. If the cluster holds keys of raftctl, the snapshot
 begins with one more chunk: `MARK`, followed by those keys. docs/internals/formats.md has the
@@ -45,6 +47,7 @@ LARGE_BYTES = 64 * 1024
 """A call of a replicated class beyond this size may take longer than `SLOW_S` to decode."""
 T = TypeVar("T")
 _OPTIONAL = ("may_take_long", "watch_failure", "check")
+"""The optional methods of a state machine. The engine looks for them, so the wrapper has only those of the application."""
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -54,7 +57,8 @@ class ServedMachine:
     (`recipes.Replicated`).
 
     These hooks are called only on subclasses, so any other state machine may use the same names for
-    its own purposes.
+    its own purposes. The prefixes `raft_` and `_raft_` mean the same: they keep a hook apart from the
+    names that an application gives to its commands. A released hook keeps its name.
     """
 
     @abstractmethod
@@ -77,8 +81,9 @@ class ServedMachine:
 
     @abstractmethod
     def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
-        """Return the bytes that the digest covers. Another thread reads them while entries are
-        applied, which also puts the digest of each attribute into `parts`.
+        """Return the bytes that the digest covers. Another thread reads the iterator while entries are applied.
+
+        Reading the iterator also fills `parts` with the digest of each attribute.
         """
 
     @abstractmethod
@@ -101,7 +106,7 @@ class ServedMachine:
 
     @abstractmethod
     def _raft_readers_of_attributes(self) -> dict[str, list[str]]:
-        """Return `Needs.readers`, while no entry is applied."""
+        """Return the commands that read each attribute (`Needs.readers`). Call this while no entry is applied."""
 
     @abstractmethod
     async def _raft_check_removal(self, raft: Any) -> None:
@@ -128,15 +133,19 @@ class ServedMachine:
         """
 
 
+def _never() -> bool:
+    return False
+
+
 class InThread(Generic[T]):
     """A function for `ServiceMachine.look` that may take long, and so does not run on the event loop.
 
     Attributes:
-        unless: Returns True if the function may run on the loop after all. It is asked last, when
-            the state is up to date.
+        unless: Returns True if the function should run on the loop after all. `look` calls it just
+            before the function, so that the answer can depend on the current state.
     """
 
-    def __init__(self, function: Callable[[Any], T], unless: Callable[[], bool] = bool) -> None:
+    def __init__(self, function: Callable[[Any], T], unless: Callable[[], bool] = _never) -> None:
         self.unless = unless
         self._function = function
 
@@ -174,14 +183,17 @@ class ServiceMachine:
         self._results = results
         self._loop_thread = get_ident() if views_in_thread else None
         self.keys = OperatorKeys(self._take_content, views_in_thread=views_in_thread)
-        self._gate = Lock()  # a digest may be requested while a thread applies entries
+        self._gate = Lock()
+        """Held during each use of the application's state: to apply, read, digest, snapshot or restore it."""
         self._turn = asyncio.Lock()
         """Held while `look` uses a thread. Further reads wait for this lock, so they do not use up
         the engine's threads.
         """
         self._slow_until = 0.0
         self._is_built_in = type(inner).__module__.startswith("raft_engine.recipes.")
-        """The commands of plain `Shared` are short, so a delay means a busy machine, where a thread only adds work."""
+        """Whether the state machine is `Shared` itself, which never counts as slow. Its commands are
+        short, so a delay means that the machine is busy, and a thread would only add work.
+        """
         self.inner_applied = BEFORE_LOG
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
@@ -190,15 +202,17 @@ class ServiceMachine:
             if callable(getattr(inner, name, None)):
                 setattr(self, name, getattr(inner, name))
         if has_own_loop:
-            says_so = getattr(self, "may_take_long", bool)
-            self.may_take_long = lambda: self.is_slow or says_so()
+            application_may_take_long = getattr(self, "may_take_long", _never)
+            self.may_take_long = lambda: self.is_slow or application_may_take_long()
 
     @property
     def is_slow(self) -> bool:
         """Whether applying entries has taken long lately.
 
-        The time for which this holds grows steeply with the delay. It is a second after 20 ms, which a
-        busy machine may cause, and about an hour after 300 ms, which could cause an election each time.
+        After a slow batch, this stays true for a time that grows with the cube of the delay. A delay of
+        20 ms may be due to a busy machine, so it counts for a second. A delay of 300 ms on the event loop
+        could cause an election, so it counts for about an hour. There is no upper limit, because a
+        needless thread costs only speed.
         """
         return monotonic() < self._slow_until
 
@@ -211,34 +225,45 @@ class ServiceMachine:
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Apply entries. In place of an entry of raftctl, the application gets a blank entry."""
-        blanks = [at for at, entry in enumerate(entries) if entry.kind == _BLANK]
-        ours = [at for at in blanks if is_marked(entries[at]) or entries[at].data == MARK_DATA]
-        results: list[object] = []
+        raftctl_positions = [at for at, entry in enumerate(entries) if entry.kind == _BLANK and _is_from_raftctl(entry)]
         takes_long = self._served is not None and (
             self._served.raft_is_upgrading() or any(len(entry.record) > LARGE_BYTES for entry in entries)
         )
-        if takes_long or self._turn.locked() or self._gate.locked() or ours:
-            self._leave_loop()  # an entry of raftctl takes a digest, or may write the file of the keys
-        start = 0
-        for at in ours:
-            entry = entries[at]
-            own_result = self._apply_marked(entry) if is_marked(entry) else None
-            blank = make_entry(entry.term, entry.node_id, entry.index, EntryKind.BLANK, b"")
-            results += self._give([*entries[start:at], blank])
-            results[-1] = own_result
-            if not is_marked(entry):
-                self._mark_digest(entry.log_id)
-            start = at + 1
-        if start == 0:
-            results = self._give(entries)  # type: ignore[assignment]  # any sequence will do
-        elif start < len(entries):
-            results += self._give(entries[start:])
+        if takes_long or self._turn.locked() or self._gate.locked():
+            self._raise_if_on_loop()
+        if raftctl_positions:
+            results = self._apply_with_raftctl_entries(entries, raftctl_positions)
+        else:
+            results = self._give(entries)
         self.keys.last_applied = entries[-1].log_id
         if self._results is not None and self._results.are_wanted:
             self._results.note(entries, results)
         return results
 
+    def _apply_with_raftctl_entries(self, entries: Sequence[Entry], positions: list[int]) -> Sequence[object]:
+        """Apply a batch in pieces, each of which ends with one of raftctl's entries at `positions`."""
+        self._raise_if_on_loop()  # a digest takes long, and so does writing the file of the keys
+        results: list[object] = []
+        start = 0
+        for at in positions:
+            entry = entries[at]
+            blank = make_entry(entry.term, entry.node_id, entry.index, EntryKind.BLANK, b"")
+            piece = [*entries[start:at], blank]
+            if entry.data == MARK_DATA:  # the digest covers the state after the piece
+                results += self._give(piece)
+                results[-1] = None
+                self._mark_digest(entry.log_id)
+            else:
+                key_result = self._apply_key_write(entry)
+                results += self._give(piece)
+                results[-1] = key_result
+            start = at + 1
+        if start < len(entries):
+            results += self._give(entries[start:])
+        return results
+
     def _give(self, entries: Sequence[Entry]) -> Sequence[object]:
+        """Let the application apply entries, and note if that was slow."""
         with self._gate:
             begun = monotonic()
             results = self.inner.apply(entries)
@@ -251,42 +276,54 @@ class ServiceMachine:
         """Call `function` with the application's state machine while no entry is applied. Return
         its result.
         """
-
-        def locked() -> T:
-            with self._gate:
-                return function(self.inner)
-
-        needs_thread = self.is_slow or isinstance(function, InThread)
-        if isinstance(function, InThread) and function.unless():
-            needs_thread = self.is_slow and getattr(self, "may_take_long", bool)()  # commands have left the loop too
+        if not isinstance(function, InThread):
+            needs_thread = self.is_slow
+        elif not function.unless():
+            needs_thread = True
+        else:
+            # The function may use objects of the loop's thread, as commands may. So it moves to a
+            # thread only if the commands have moved too, and it first waits out a snapshot or digest.
+            needs_thread = self.is_slow and getattr(self, "may_take_long", _never)()
             if self._gate.locked():
-                await self.look(InThread(id))  # wait for the snapshot or digest
+                await self._wait_for_gate()
         if needs_thread or not self._gate.acquire(blocking=False):
-            await self._turn.acquire()
-            work = asyncio.ensure_future(in_thread(locked))
-            work.add_done_callback(self._end_turn)
-            return await asyncio.shield(work)  # the thread goes on if the caller is cancelled
+            return await self._look_in_thread(function)
         try:
             return function(self.inner)
         finally:
             self._gate.release()
+
+    async def _wait_for_gate(self) -> None:
+        """Wait until the present holder of the gate has released it, without blocking the loop."""
+        await self._look_in_thread(lambda _machine: None)
+
+    async def _look_in_thread(self, function: Callable[[Any], T]) -> T:
+        def locked() -> T:
+            with self._gate:
+                return function(self.inner)
+
+        await self._turn.acquire()
+        work = asyncio.ensure_future(in_thread(locked))
+        work.add_done_callback(self._end_turn)
+        return await asyncio.shield(work)  # the thread goes on if the caller is cancelled
 
     def _end_turn(self, work: asyncio.Future[Any]) -> None:
         self._turn.release()
         if not work.cancelled():
             work.exception()  # the caller may be gone
 
-    def _leave_loop(self) -> None:
-        """Make sure that the next step, which may take long, does not run on the event loop.
+    def _raise_if_on_loop(self) -> None:
+        """Keep a step that may take long off the event loop, if the state machine may be used in threads.
 
         Raises:
-            NeedsThread: The caller is on the event loop.
+            NeedsThread: The caller is on the event loop. The engine catches this, and repeats its call
+                of `apply` or `snapshot` in a thread.
         """
         if get_ident() == self._loop_thread:
             raise NeedsThread
 
-    def _apply_marked(self, entry: Entry) -> object:
-        """Apply an entry of raftctl. The keys must be stored before the application records the
+    def _apply_key_write(self, entry: Entry) -> object:
+        """Apply a write of raftctl's keys. The keys must be stored before the application records the
         entry as applied.
         """
         result = self.keys.apply_marked(entry)
@@ -294,6 +331,10 @@ class ServiceMachine:
         return result
 
     def _save_keys(self) -> None:
+        """Write raftctl's keys to their file, if the application stores its own state.
+
+        Such an application does not replay the log after a restart, so the keys would be lost.
+        """
         if isinstance(self.inner, DurableStateMachine) or self.inner.applied() != BEFORE_LOG:
             with disk_errors("saving the keys of raftctl", self._keys_file):
                 Files().replace(self._keys_file, self.keys.to_bytes())
@@ -315,7 +356,7 @@ class ServiceMachine:
             return self.inner_applied, _compared(self.inner, parts)
 
     def snapshot(self) -> Iterator[bytes]:
-        self._leave_loop()
+        self._raise_if_on_loop()
         with self._gate:
             chunks = self.inner.snapshot()
         if not self.keys.key_count:
@@ -346,6 +387,11 @@ class DurableServiceMachine(ServiceMachine, DurableStateMachine):
     def make_durable(self) -> int:
         assert isinstance(self.inner, DurableStateMachine)
         return self.inner.make_durable()
+
+
+def _is_from_raftctl(blank: Entry) -> bool:
+    """Return whether a blank entry is a write of raftctl's keys, or a request for a digest."""
+    return is_marked(blank) or blank.data == MARK_DATA
 
 
 def _compared(machine: StateMachine, parts: dict[str, str]) -> Iterator[bytes]:
@@ -380,10 +426,11 @@ class MachineMaker:
         self._source: Any = source
         self._directory = directory
         self._results = results
-        self._is_made = is_object(source)
+        self._was_given_instance = is_object(source)
         self._kept: StateMachine | None = None
         """The object that all engines share, if the application may hold a reference to it."""
         self._empty: list[bytes] | None = None
+        """A snapshot of that object from before its first engine, or None if none could be taken."""
         self._machine: ServiceMachine | None = None
 
     def make(self) -> ServiceMachine:
@@ -393,32 +440,36 @@ class MachineMaker:
             ConfigError: The object still has the state of the previous engine and cannot be
                 emptied.
         """
-        if self._kept is None:
-            source = self._source if self._is_made else self._source(*self._arguments())
-            if self._is_made or isinstance(source, ServedMachine):
-                self._kept = source
-        else:
-            source = self._kept
-        if self._kept is not None and source.applied() == BEFORE_LOG:
-            self._empty_again(source)
-        self._machine = self._wrapped(source)
+        inner = self._new_or_kept()
+        if self._kept is not None and inner.applied() == BEFORE_LOG:  # its state is only in memory
+            if self._machine is None:  # this is the first engine
+                self._empty = _content(inner)
+            elif self._machine.keys.last_applied != BEFORE_LOG or isinstance(inner, ServedMachine):
+                self._restore_empty_state(inner)
+        self._machine = self._wrapped(inner)
         return self._machine
 
-    def _empty_again(self, source: StateMachine) -> None:
+    def _new_or_kept(self) -> StateMachine:
+        """Return the application's object, and keep it for later engines if the application may refer to it."""
+        if self._kept is not None:
+            return self._kept
+        inner: StateMachine = self._source if self._was_given_instance else self._source(*self._arguments())
+        if self._was_given_instance or isinstance(inner, ServedMachine):
+            self._kept = inner
+        return inner
+
+    def _restore_empty_state(self, inner: StateMachine) -> None:
         """Restore the state that the object had before its first engine.
 
         Raises:
             ConfigError: No snapshot of that state could be taken.
         """
-        if self._machine is None:
-            self._empty = _content(source)
-        elif self._machine.keys.last_applied != BEFORE_LOG or isinstance(source, ServedMachine):
-            if self._empty is None:
-                raise ConfigError(
-                    "the engine cannot start again with the same state machine object, whose snapshot() failed when it was empty; "
-                    "pass a class or function to open_raft instead of an object"
-                )
-            source.restore(iter(self._empty), BEFORE_LOG)
+        if self._empty is None:
+            raise ConfigError(
+                "the engine cannot start again with the same state machine object, whose snapshot() failed when it was empty; "
+                "pass a class or function to open_raft instead of an object"
+            )
+        inner.restore(iter(self._empty), BEFORE_LOG)
 
     def _wrapped(self, inner: StateMachine) -> ServiceMachine:
         self._directory.mkdir(mode=0o700, exist_ok=True)
@@ -426,16 +477,19 @@ class MachineMaker:
         wrapper = DurableServiceMachine if isinstance(inner, DurableStateMachine) else ServiceMachine
         if self._results is None:
             return wrapper(inner, keys_file)
-        may_move = not self._is_made or getattr(inner, "snapshot_in_thread", False)
-        return wrapper(inner, keys_file, self._results, has_own_loop=not self._is_made, views_in_thread=may_move)
+        may_use_threads = not self._was_given_instance or getattr(inner, "snapshot_in_thread", False)
+        return wrapper(
+            inner, keys_file, self._results, has_own_loop=not self._was_given_instance, views_in_thread=may_use_threads
+        )
 
     def _arguments(self) -> tuple[Path, ...]:
+        """Return the arguments for the class or function. If it takes a directory, create that directory."""
         try:
             parameters = inspect.signature(self._source).parameters.values()
         except ValueError:  # a class of an extension module has no signature
             return ()
-        wants = any(item.default is item.empty and item.kind <= item.POSITIONAL_OR_KEYWORD for item in parameters)
-        if not wants:
+        needs_argument = any(item.default is item.empty and item.kind <= item.POSITIONAL_OR_KEYWORD for item in parameters)
+        if not needs_argument:
             return ()
         self._directory.mkdir(mode=0o700, exist_ok=True)
         return (self._directory,)

@@ -80,8 +80,8 @@ class SyncRaft:
             finally:
                 self._reading.reset(before)
 
-        placed = InThread(reading, function.unless) if isinstance(function, InThread) else reading
-        return self.run(lambda raft: raft.read(placed, timeout_s=timeout_s))
+        wrapped = InThread(reading, function.unless) if isinstance(function, InThread) else reading
+        return self.run(lambda raft: raft.read(wrapped, timeout_s=timeout_s))
 
     def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine in the engine's thread: `raft.run(lambda raft: raft.trigger.snapshot())`.

@@ -72,8 +72,10 @@ class _Write:
 
 
 class _Queue:
-    """A queue of writes that one thread fills and another thread's loop passes to `woken`. One
-    wake-up serves all queued writes.
+    """A queue of writes between two threads.
+
+    `put` schedules the callback `woken` on the receiving loop, which calls `take`. One callback serves
+    all the writes that are queued until it runs.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, woken: Callable[[], None]) -> None:
