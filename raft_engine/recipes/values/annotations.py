@@ -23,7 +23,7 @@ from raft_engine.recipes.values.kinds import is_record
 ANNOTATION_DEPTH: Final = 6
 """How deeply annotations are read. An alias may contain itself."""
 TWIN: Final = "__raft_twin__"
-"""The attribute that marks the subclasses which only serve to restore a struct."""
+"""The attribute that marks a helper subclass, with which `fields.new_struct` avoids a struct's `__post_init__`."""
 
 
 def hints_of(owner: Any, *, with_extras: bool = False) -> dict[str, Any]:
@@ -61,8 +61,8 @@ def classes_in(annotation: Any, depth: int = ANNOTATION_DEPTH) -> Iterator[type]
 
 def model_fields(cls: type) -> dict[str, Any]:
     """Return the fields of a Pydantic model, or an empty dict for any other class."""
-    found = getattr(cls, "model_fields", None) if hasattr(cls, "__pydantic_fields_set__") else None
-    return found if isinstance(found, dict) else {}
+    fields = getattr(cls, "model_fields", None) if hasattr(cls, "__pydantic_fields_set__") else None
+    return fields if isinstance(fields, dict) else {}
 
 
 def mentioned_by(cls: Any, *, with_constructor: bool = True) -> list[type]:
@@ -79,6 +79,9 @@ def mentioned_by(cls: Any, *, with_constructor: bool = True) -> list[type]:
             annotations += hints_of(cls.__init__).values()
     subclasses: list[type] = type.__subclasses__(cls)
     # `dataclass(slots=True)` replaces a class, and the original class stays until it is collected.
-    latest = {(found.__module__, found.__qualname__): found for found in subclasses if TWIN not in vars(found)}
-    held = [found for item in annotations if get_origin(item) is not ClassVar for found in classes_in(item)]
+    latest = {(sub.__module__, sub.__qualname__): sub for sub in subclasses if TWIN not in vars(sub)}
+    held: list[type] = []
+    for annotation in annotations:
+        if get_origin(annotation) is not ClassVar:
+            held += classes_in(annotation)
     return [*held, *latest.values()]

@@ -63,6 +63,8 @@ def is_abstract_collection(cls: type) -> bool:
 
 
 class _Walk:
+    """One conversion of a value. Each method returns its value itself if nothing in it has to change."""
+
     def __init__(self, role: Role) -> None:
         self._role = role
         self._builds_models = role is Role.ARGUMENT
@@ -76,7 +78,7 @@ class _Walk:
             if type(value) is annotation and annotation not in KINDS and self._role is not Role.STORED:
                 return self._object(value)
             if get_origin(annotation) is Annotated and is_plain(value) and _has_constraints(annotation):
-                _converted(value, annotation)
+                _converted(value, annotation)  # only to raise if the value violates a constraint
             return self._visit(value, bare(annotation))
         except _MISFITS:
             if self._role is Role.RESULT:
@@ -107,6 +109,7 @@ class _Walk:
         """Return the value unchanged if it fits an option of the union. Otherwise convert it to the
         first option that accepts it, trying Pydantic models last.
         """
+        # The options whose outermost type the value has come first.
         options = sorted(get_args(union), key=lambda it: (not _is_instance(value, bare(it)), bool(model_fields(bare(it)))))
         role = self._role
         converted = list[Any]()
@@ -115,7 +118,7 @@ class _Walk:
         try:
             for option in options:
                 if converted and not _is_instance(value, bare(option)):
-                    break
+                    break  # no further option can take the value unchanged
                 try:
                     converted.append(self.visit(value, option))
                 except _MISFITS:
@@ -124,25 +127,31 @@ class _Walk:
                     return value
         finally:
             self._role = role
-        return converted[0] if converted else self.visit(_converted(value, union), union)
+        if converted:
+            return converted[0]
+        return self.visit(_converted(value, union), union)  # no option took the value, so msgspec decides
 
     def _items(self, items: Iterable[Any], annotation: Any) -> list[Any]:
-        found = [*items]
+        values = [*items]
         is_scalar = annotation in (Any, *SCALARS)
-        if is_scalar and {*map(type, found)} <= (SCALARS if annotation is Any else {annotation}):
-            return found
-        if len(found) >= ROWS_MIN and self._role is Role.RESULT:
+        if is_scalar and {*map(type, values)} <= (SCALARS if annotation is Any else {annotation}):
+            return values
+        # A large result usually fits, and `_fit` finds that out much faster than a visit of each item.
+        if len(values) >= ROWS_MIN and self._role is Role.RESULT:
             with suppress(AttributeError, *_MISFITS):
-                if self._fit(found, annotation):
-                    return found
-        return [*map(self.visit, found, repeat(annotation))]
+                if self._fit(values, annotation):
+                    return values
+        return [*map(self.visit, values, repeat(annotation))]
 
     def _fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:  # noqa: C901 (one case a kind of annotation)
-        """Return True only if `visit` would change none of these parts of a result. This decides
-        once for each type, and returns False in case of doubt.
+        """Return True only if `visit` would change none of these parts of a result, and False in case of doubt.
+
+        The values are checked by columns: all values of one type together, then each of their fields
+        for all of them. So the annotation is examined once for each type, and not for each value.
 
         Args:
-            outer: The annotations around this one. Values of a recursive type may form a cycle.
+            outer: The annotations around this one. If one recurs, the values may form a cycle, and the
+                check gives up.
         """
         if len(values) > SLICE:
             return all(self._fit(values[at : at + SLICE], annotation, *outer) for at in range(0, len(values), SLICE))
@@ -167,9 +176,11 @@ class _Walk:
         # Like `_object`, look into a shared object only once.
         distinct = dict(zip(map(id, values), values, strict=True))
         objects = distinct if declared_fields(*types) else {}
-        if known := objects.keys() & self._objects.keys():
-            is_same = all(self._objects[address] is objects.pop(address) for address in known)
-            return is_same and self._fit([*objects.values()], annotation, *outer)
+        if visited := objects.keys() & self._objects.keys():
+            for address in visited:
+                if self._objects[address] is not objects.pop(address):  # it had to be converted
+                    return False
+            return self._fit([*objects.values()], annotation, *outer)
         columns = _columns([*distinct.values()], cls, arguments)
         all_fit = all(self._fit(column, inner, annotation, *outer) for column, inner in columns)
         if all_fit:
@@ -186,10 +197,10 @@ class _Walk:
             new = [*map(self.visit, old, arguments)]
         else:
             new = self._items(old, arguments[0] if arguments else Any)
-        if cls not in SEQUENCES:  # an abstract collection
+        if cls not in SEQUENCES:  # an abstract collection: use the value's own type if it fits, else a list or a set
             cls = next((option for option in (type(value), list) if option in SEQUENCES and issubclass(option, cls)), set)
-        is_kind = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
-        if is_kind and all(map(is_, old, new)):
+        has_right_type = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
+        if has_right_type and all(map(is_, old, new)):
             return value
         return deque(new, getattr(value, "maxlen", None)) if cls is deque else cls(new)
 
@@ -205,8 +216,8 @@ class _Walk:
             keys = [*value] if key_type is Any and SCALARS.issuperset(map(type, value)) else self._keys(value, key_type)
             items = self._items(value.values(), item_type)
         cls = cls if cls in MAPPINGS else dict
-        is_kind = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
-        if is_kind and all(map(is_, value, keys)) and all(map(is_, value.values(), items)):
+        has_right_type = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
+        if has_right_type and all(map(is_, value, keys)) and all(map(is_, value.values(), items)):
             return value
         pairs = dict(zip(keys, items, strict=True))
         if self._role is Role.STORED and type(value) in MAPPINGS and isinstance(value, cls):
@@ -234,8 +245,9 @@ class _Walk:
             old = getattr(value, name)
             if (type(old) is field.annotation and field.annotation in SCALARS) or old is field.default:
                 continue
-            may_be_chosen = hasattr(cls, "__post_init__") and not is_plain(old) and type(old) in KINDS
-            if field.is_default(old) or (may_be_chosen and not _is_instance(old, bare(field.annotation))):
+            # `__post_init__` may have given the field another type on purpose, which must be kept.
+            may_be_deliberate = hasattr(cls, "__post_init__") and not is_plain(old) and type(old) in KINDS
+            if field.is_default(old) or (may_be_deliberate and not _is_instance(old, bare(field.annotation))):
                 continue
             if (new := self.visit(old, field.annotation)) is not old:
                 changes[name] = new
@@ -253,21 +265,21 @@ def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Ite
     Raises:
         ValueError: The values have to be visited one by one.
     """
-    own: Any = type(values[0])
+    actual: Any = type(values[0])
     first, second = (*arguments, Any, Any)[:2]
-    if is_typeddict(cls) and own is dict and (hints := hints_of(cls)).keys() >= {*chain.from_iterable(values)}:
+    if is_typeddict(cls) and actual is dict and (hints := hints_of(cls)).keys() >= {*chain.from_iterable(values)}:
         return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
-    if is_typeddict(cls) or (is_abstract_collection(cls) and own not in (list, dict)):
+    if is_typeddict(cls) or (is_abstract_collection(cls) and actual not in (list, dict)):
         raise ValueError("the container itself may be converted")
-    if own in MAPPINGS:
+    if actual in MAPPINGS:
         return [([*chain.from_iterable(values)], first), ([*chain.from_iterable(map(dict.values, values))], second)]
     if cls is tuple and arguments and ... not in arguments:
         return zip(zip(*values, strict=True), arguments, strict=True)
-    if own in SEQUENCES:
+    if actual in SEQUENCES:
         return [([*chain.from_iterable(values)], first)]
-    if issubclass(own, tuple) and hasattr(own, "_fields"):
-        return zip(zip(*values, strict=True), map(hints_of(own).get, own._fields, repeat(Any)), strict=True)
-    return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(own).items()]
+    if issubclass(actual, tuple) and hasattr(actual, "_fields"):
+        return zip(zip(*values, strict=True), map(hints_of(actual).get, actual._fields, repeat(Any)), strict=True)
+    return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(actual).items()]
 
 
 def _is_instance(value: object, annotation: Any) -> bool:
@@ -296,9 +308,10 @@ def _validated(value: dict[Any, Any], model: Any) -> Any:
 
 
 def _converted(value: object, annotation: Any) -> Any:
+    """Reduce a value to plain data, and let msgspec convert that to the annotation."""
     base = next((base for base in (str, int, float) if isinstance(value, base)), None)
     if base is not None and type(value) not in SCALARS and not isinstance(value, enum.Enum):
-        (value,) = KINDS[base].parts(value)
+        (value,) = KINDS[base].parts(value)  # msgspec cannot encode a subclass of a scalar
     plain = msgspec.msgpack.decode(encode_in_order(value))
     try:
         return msgspec.convert(plain, annotation)

@@ -52,12 +52,12 @@ class ColumnWriter(Writer):
         self._in_columns: set[int] = set()
 
     def finish(self) -> list[bytes]:
-        if self._in_columns:
-            self._note([*chain.from_iterable(self._numbers.values())])
+        if self._in_columns:  # an object in a column must not occur outside the columns either
+            self._require_unique([*chain.from_iterable(self._numbers.values())])
         return super().finish()
 
-    def _note(self, addresses: Collection[int]) -> None:
-        """Remember objects that have an identity."""
+    def _require_unique(self, addresses: Collection[int]) -> None:
+        """Remember the addresses of objects that have an identity. Raise `ValueError` if one of them occurs twice."""
         expected = len(self._in_columns) + len(addresses)
         self._in_columns.update(addresses)
         if len(self._in_columns) < expected:
@@ -72,10 +72,11 @@ class ColumnWriter(Writer):
         return has_rows
 
     def _column(self, values: list[Any], levels: int) -> tuple[Any, ...]:
+        """Return a column of values in the form that suits them. It may nest `levels` further columns."""
         types = {*map(type, values)}
         containers = set[int]()
         if types <= kinds.SCALARS or (types & {list, dict} and are_plain(values, containers, levels, LENGTH_MAX)):
-            self._note(containers)
+            self._require_unique(containers)
             return VALUES, values
         if len(types) > 1:
             return self._grouped(values, [*map(type, values)], levels)
@@ -88,12 +89,13 @@ class ColumnWriter(Writer):
         if differ_in_names:
             return self._grouped(values, [*map(tuple, dicts)], levels)
         if kinds.has_identity(cls):
-            self._note([*map(id, values)])
+            self._require_unique([*map(id, values)])
         elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):  # a few constants, many times each
             keys = [*map(methodcaller("__getinitargs__") if cls is timezone else id, values)]
             distinct = dict(zip(keys, values, strict=True))
             positions = dict(zip(distinct, count()))
-            return PICKED, [*map(positions.get, keys)], [self._objects(cls, kind, [*distinct.values()], [], levels - 1)]
+            constants = self._objects(cls, kind, [*distinct.values()], [], levels - 1)
+            return PICKED, [*map(positions.get, keys)], [constants]
         return self._objects(cls, kind, values, dicts, levels - 1)
 
     def _grouped(self, values: list[Any], keys: list[Any], levels: int) -> tuple[Any, ...]:
@@ -101,6 +103,7 @@ class ColumnWriter(Writer):
         groups = defaultdict(list)
         for key, value in zip(keys, values, strict=True):
             groups[key].append(value)
+        # The reader joins the groups. A value's position there is the start of its group plus its place in it.
         starts = accumulate(map(len, groups.values()), initial=0)
         counters = dict(zip(groups, map(count, starts), strict=False))
         positions = [next(counters[key]) for key in keys]
@@ -124,6 +127,7 @@ class ColumnWriter(Writer):
                 raise ValueError("a column is too long")
             rows = values if cls in (list, tuple) else [*map(tuple, map(kind.parts, values))]
             lengths = [*map(len, rows)]
+            # A column for each part suits only many immutable rows of the same short length, like tuples.
             if not fields and (kind.fill or len({*lengths}) > 1 or lengths[0] > len(rows)):
                 return RAGGED, shapes, [self._column([*chain.from_iterable(rows)], levels)], lengths
             columns += map(list, zip(*rows, strict=True))
@@ -136,6 +140,7 @@ class ColumnWriter(Writer):
             for name, (_, default, _) in declared_fields(cls).items()
             if default is not NO_DEFAULT and name in fields
         ]
+        # Objects with the same fields at their defaults have the same shape, so one example of each is enough.
         keys = [*zip(*at_default, strict=True)] or [()]
         examples = dict(zip(keys, values, strict=False))
         shapes = {key: self._shape(cls, kind, fields_of(value)) for key, value in examples.items()}
@@ -157,11 +162,13 @@ class ColumnReader(Reader):
         return values
 
     def _column(self, form: int, items: list[Any], inner: Iterable[Any] = (), lengths: Iterable[int] = ()) -> list[Any]:
+        """Return the values of a column. `items` are its values, positions or shapes, depending on its form."""
         columns = [self._column(*column) for column in inner]
         if form == VALUES and type(items) is list:
             return items
         if form == PICKED:
-            return [*map([*chain.from_iterable(columns)].__getitem__, items)]
+            joined = [*chain.from_iterable(columns)]
+            return [*map(joined.__getitem__, items)]
         if form == RAGGED and [*map(len, columns)] == [sum(lengths)] and min(lengths) >= 0:
             rows = (columns[0][start:end] for start, end in pairwise(accumulate(lengths, initial=0)))
         elif form == TABLE and all(len(column) == len(items) for column in columns):
@@ -171,7 +178,7 @@ class ColumnReader(Reader):
             rows = (row for _, *row in zip(items, *columns, strict=True))
         else:
             raise ValueError("a column has an unknown form or a wrong length")
-        return [self._complete(*self._empty(shape), row) for shape, row in zip(items, rows, strict=True)]
+        return [self._complete(*self._begin_value(shape), row) for shape, row in zip(items, rows, strict=True)]
 
 
 def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
@@ -186,8 +193,11 @@ def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
         values: list[Any] = [*map(object.__new__, repeat(cls, len(columns[0])))]
         dicts = [value.__dict__ for value in values] if cls.__dictoffset__ else []
         for name, column in zip(shape.fields, columns, strict=True):
-            store, targets = (object.__setattr__, values) if name in slots_of(cls) else (setitem, dicts)
-            deque(map(store, targets, repeat(name), column), maxlen=0)  # runs the loop in C
+            if name in slots_of(cls):
+                assignments = map(object.__setattr__, values, repeat(name), column)
+            else:
+                assignments = map(setitem, dicts, repeat(name), column)
+            deque(assignments, maxlen=0)  # consumes the iterator, so the loop runs in C
         return values
     if shape.kind.name == "tuple" and not shape.fields and len(getattr(cls, "_fields", columns)) == len(columns):
         return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]

@@ -13,10 +13,12 @@ of its class, and the hashes of its fields and parts (kinds.py). So a shared obj
 equals its copies. The order of a dict counts, because commands can observe it. The order of fields and
 sets does not.
 
-An object that leads to a cycle has no such hash. It is hashed to a depth of `CYCLE_DEPTH` such
-objects, and the digest covers the set of all these hashes.
+An object from which a cycle can be reached has no such hash, because its children are not all hashed
+before it. These objects are hashed in `CYCLE_DEPTH` rounds, each of which uses the hashes of the round
+before. The digest also covers the set of their final hashes, so none of them is left out.
 
-Any change to these digests needs another ending of the program's name (service/program.py).
+If these digests ever change, `program_of` in service/program.py must return a new ending, so that
+nodes of different releases do not compare them.
 Source: Merkle trees; colour refinement (Weisfeiler and Leman).
 """
 
@@ -70,12 +72,12 @@ class Frozen:
         self._hashes: dict[int, bytes] = {}
         self._pacer = Pacer()
         contents = self._contents
-        found = list[Any]([self._root])
-        for item in found:
+        todo = list[Any]([self._root])
+        for item in todo:  # the list grows during the loop
             cls: type = type(item)
             if cls not in _LEAVES and (address := id(item)) not in contents:
                 copy = contents[address] = _copier(cls)(item)
-                found += copy.values() if type(copy) is dict else copy
+                todo += copy.values() if type(copy) is dict else copy
 
     def digest(self) -> str:
         """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""
@@ -116,6 +118,7 @@ class Frozen:
         return self._hash_all(chain([name], tokens))
 
     def _token(self, item: object) -> object:
+        """Return what stands for a value in its parent's hash: the value itself if it is small, else its hash."""
         cls = type(item)
         if cls in SCALARS:
             return item if length_hint(item) < LONG else ["long", sha256(frame_of([item])).digest()]
@@ -124,17 +127,18 @@ class Frozen:
         return [self._hashes.get(id(item))]
 
     def _hash_all(self, tokens: Iterator[Any]) -> bytes:
-        found = sha256()
+        hasher = sha256()
         while some := [*islice(tokens, SLICE)]:
-            found.update(frame_of(some))
+            hasher.update(frame_of(some))
             self._pacer.pause()
-        return found.digest()
+        return hasher.digest()
 
 
 @functools.lru_cache(maxsize=1024)
 def _copier(cls: type) -> Callable[[Any], Contents]:
-    """Return the quickest function that copies the contents of an instance. A class or function has
-    only its name, and any other object that no snapshot can hold has nothing.
+    """Return the quickest function that makes a shallow copy of the contents of an instance of `cls`.
+
+    The contents of a class or function are its name. Any other object that no snapshot can hold counts as empty.
     """
     kind = kind_of(cls)
     layout = layout_of(cls)

@@ -15,7 +15,9 @@ written as its number. `Reader` rebuilds the objects without calling any constru
 application. An object whose class is missing becomes a `Foreign`, which can be written again
 unchanged. Neither direction is recursive, so values may be nested to any depth.
 
-The tokens are:
+An object consists of *fields*, which are its attributes, and *parts*, which are its contents, such as
+the items of a list. It has an *identity* if it matters that two places hold the same object, as opposed
+to equal ones. The tokens are:
 
 - a scalar: itself. Extension 1 is a signed big-endian integer, extension 2 UTF-8 with surrogates.
 - `[0, [scalar, …]]`: these scalars.
@@ -167,17 +169,23 @@ def is_plain(value: object) -> bool:
 
 
 def are_plain(level: list[Any], seen: set[int], depth_max: int, width_max: float) -> bool:
-    """Like `is_plain`, for several values. The addresses of their containers are added to `seen`."""
+    """Like `is_plain`, for several values, which are searched one level of nesting at a time.
+
+    The addresses of their containers are added to `seen`. Values with more than `depth_max` levels, or
+    more than `width_max` items on one level, do not count as plain.
+    """
     for _ in range(depth_max + 1):
         types = {*map(type, level)}
-        if types <= SCALARS or not types <= _PLAIN_TYPES:
-            return types <= SCALARS
+        if types <= SCALARS:
+            return True
+        if not types <= _PLAIN_TYPES:
+            return False
         containers = [item for item in level if type(item) not in SCALARS]
         expected = len(seen) + len(containers)
         seen.update(map(id, containers))
         if len(seen) < expected:  # a container occurs twice
             return False
-        level = gc.get_referents(*containers)
+        level = gc.get_referents(*containers)  # their items, collected in C
         if len(level) > width_max:
             return False
     return False
@@ -210,6 +218,7 @@ class Writer:
         if self._purpose is Purpose.CALL and (type(value) in SCALARS or is_plain(value)):
             self._tokens.append(value if type(value) in SCALARS else (PLAIN, value))
             return
+        # Each iterator has the remaining contents of one open object. The innermost comes last.
         stack: list[Iterator[Any]] = [iter((value,))]
         while stack:
             for item in stack[-1]:
@@ -221,7 +230,7 @@ class Writer:
                 elif (parts := self._begin(item)) is not None:
                     stack.append(parts)
                     break
-            else:
+            else:  # the innermost object is complete
                 stack.pop()
                 if stack:
                     self._tokens.append((END,))
@@ -231,7 +240,7 @@ class Writer:
     def finish(self) -> list[bytes]:
         """Return all frames."""
         self._flush()
-        while self._numbers:
+        while self._numbers:  # free the dicts one by one, so that other threads can run in between
             self._numbers.popitem()
         return self.frames
 
@@ -244,6 +253,7 @@ class Writer:
         if cls is SortedSet and self._purpose is Purpose.CALL:
             cls = set
         kind = KINDS.get(cls) or kind_of(cls)
+        # A class or function is written as its name. A pattern is allowed only if a model has such a field.
         if kind is None or isinstance(value, type) or (kind is PATTERN and not self.names.find("re:Pattern")):
             if not isinstance(value, type | FunctionType):
                 error = CannotKeep(f"a value of type {cls.__module__}.{cls.__qualname__} cannot be kept in a snapshot")
@@ -295,6 +305,11 @@ class Writer:
         return self._shapes.setdefault(key, len(self._shapes))
 
     def _open(self, shape: int, parts: Iterator[Any]) -> Iterator[Any] | None:
+        """Add the token that begins an object, and return the parts that are left to write.
+
+        A small object of scalars fits into one token, and None is returned. The parts of a large
+        object are added in slices where possible.
+        """
         first = [*islice(parts, SLICE)]
         if len(first) < SLICE and self._is_run(first):
             self._tokens.append((WHOLE, shape, first))
@@ -329,11 +344,11 @@ class Writer:
                 yield from part
             part = [*islice(rest, SLICE)]
 
-    def _name(self, found: Any) -> str:
-        name = self.names.name_of(found)
+    def _name(self, definition: Any) -> str:
+        name = self.names.name_of(definition)
         if name is None:
             raise CannotKeep(
-                f"{found.__qualname__} would not be found after a restart; define it in the module of the class"
+                f"{definition.__qualname__} would not be found after a restart; define it in the module of the class"
             )
         return name
 
@@ -357,11 +372,13 @@ def frame_of(tokens: list[Any]) -> bytes:
 
 
 def scalars_in(data: bytes) -> list[Any] | None:
-    """Decode a small frame of scalars without a `Reader`. Return None for any other data.
-
-    A frame whose first token is a short array, `90` to `9f`, is not decoded in vain.
-    """
-    if len(data) > FRAME_WEIGHT or b"\x90" <= data[5:6] <= b"\x9f" or int.from_bytes(data[:4], "big") != len(data) - 4:
+    """Decode a small frame of scalars without a `Reader`. Return None for any other data."""
+    # After the length and the head of the frame's array comes the first token. Most other frames have
+    # a short msgpack array there, and need not be decoded to find that out.
+    begins_with_array = b"\x90" <= data[5:6] <= b"\x9f"
+    if len(data) > FRAME_WEIGHT or begins_with_array:
+        return None
+    if int.from_bytes(data[:4], "big") != len(data) - 4:  # not exactly one frame
         return None
     tokens = _decode(data[4:])
     return tokens if SCALARS.issuperset(map(type, tokens)) else None
@@ -392,6 +409,7 @@ _decode: Final = msgspec.msgpack.Decoder(list[Any], ext_hook=_extension).decode
 
 
 _UNFINISHED: Final = object()
+"""Stands for an object that can be built only once all its parts are read, such as a tuple."""
 
 
 class Reader:
@@ -430,21 +448,23 @@ class Reader:
         self._is_lenient = is_lenient
         self._is_old = is_old
         self._wanted = None if only_check is None else only_check.repeated
+        """If the data is only checked, the numbers of the objects that occur again. No others are kept."""
         self._objects: dict[int, Any] = {}
         self._count = 0
 
     def read(self, chunks: Iterable[bytes]) -> Iterator[Any]:  # noqa: C901 (one branch a token, in one loop for speed)
         """Yield the values. Invalid data may raise any exception."""
+        # For each open object: its shape, the empty object, its number, and the parts of the object around it.
         stack: list[tuple[Shape, Any, int | None, list[Any]]] = []
-        parts: list[Any] = []
+        parts: list[Any] = []  # those of the innermost open object
         for frame in _frames(chunks):
             for token in _decode(frame):
                 if type(token) is not list:
                     parts.append(token)
                 elif token[0] == WHOLE:
-                    parts.append(self._complete(*self._empty(token[1]), token[2]))
+                    parts.append(self._complete(*self._begin_value(token[1]), token[2]))
                 elif token[0] == BEGIN:
-                    stack.append((*self._empty(token[1]), parts))
+                    stack.append((*self._begin_value(token[1]), parts))
                     parts = []
                     if len(stack) >= self._depth_max:
                         raise RecursionError
@@ -457,7 +477,10 @@ class Reader:
                 if not stack and parts:
                     yield parts.pop()
             if self._wanted is not None and stack and len(parts) > 2 * SLICE and stack[-1][0].kind.fill is not None:
-                del parts[SLICE : SLICE + (len(parts) - SLICE) // 2 * 2]
+                # A mere check needs only the first parts of a large container. An even number is
+                # dropped, so that the keys and values of a dict stay in step.
+                dropped = (len(parts) - SLICE) // 2 * 2
+                del parts[SLICE : SLICE + dropped]
         if stack:
             raise ValueError("the data is truncated in the middle of a value")
 
@@ -466,7 +489,7 @@ class Reader:
         if token[0] == RUN:
             return list(token[1])
         if token[0] == PLAIN:
-            if self._depth_max < DEPTH_MAX and not is_plain(token[1]):
+            if self._depth_max < DEPTH_MAX and not is_plain(token[1]):  # decoded msgpack fails only by its depth
                 raise RecursionError
             return [token[1]]
         if token[0] == SAME:
@@ -477,11 +500,11 @@ class Reader:
                 self.foreign.append((value, value.shape.problem))
             return [value]
         if token[0] == NAMED:
-            found = self._names.find(token[1])
-            if found is None and not self._is_lenient:
-                found = Foreign(token[1], [])
-                self.foreign.append((found, f"the application no longer defines {token[1]}"))
-            return [found]
+            named = self._names.find(token[1])
+            if named is None and not self._is_lenient:
+                named = Foreign(token[1], [])
+                self.foreign.append((named, f"the application no longer defines {token[1]}"))
+            return [named]
         if token[0] != SHAPE:
             raise ValueError(f"unknown token {token[0]!r}")
         self.shapes.append(self._with_class(Shape(BY_NAME[token[1]], *token[2:6])))
@@ -493,17 +516,21 @@ class Reader:
         if not cls and shape.name:
             cls = self._renamed(shape)
         kind = kind_of(cls) if isinstance(cls, type) else None
-        if kind is not shape.kind and {kind, shape.kind} != {OBJECT, STRUCT}:
+        if kind is not shape.kind and {kind, shape.kind} != {OBJECT, STRUCT}:  # a dataclass may replace a struct
             shape.problem = f"the application no longer has the class {shape.name or shape.kind.name}"
             return shape
         assert kind is not None, "it equals a kind"
-        if shape.name is None or self._takes_fields(cls, kind, shape):
+        if shape.name is None or self._match_fields(cls, kind, shape):
             shape.cls = cls
             shape.kind = kind
         return shape
 
-    def _takes_fields(self, cls: Any, kind: Kind, shape: Shape) -> bool:
-        """Return whether a class of the application may hold the fields of a shape, and note in the shape how."""
+    def _match_fields(self, cls: Any, kind: Kind, shape: Shape) -> bool:
+        """Compare the stored fields with those of a class, and set `dropped`, `problem` and `is_simple` of the shape.
+
+        Returns:
+            Whether the class may be used for the objects of this shape.
+        """
         declared = declared_fields(cls)
         slots = slots_of(cls)
         marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
@@ -520,7 +547,7 @@ class Reader:
         shape.is_simple = has_only_dict and not shape.dropped and declared.keys() <= marks.keys()
         return True
 
-    def _empty(self, shape_number: int) -> tuple[Shape, Any, int | None]:
+    def _begin_value(self, shape_number: int) -> tuple[Shape, Any, int | None]:
         """Begin a value. Return its shape, the empty object if there can be one, and its number."""
         shape = self.shapes[shape_number]
         value: Any = _UNFINISHED
@@ -538,6 +565,7 @@ class Reader:
         return shape, value, number
 
     def _complete(self, shape: Shape, value: Any, number: int | None, parts: list[Any]) -> Any:
+        """Finish a value that `_begin_value` has begun, now that its fields and parts are read."""
         if shape.is_simple:
             vars(value).update(zip(shape.fields, parts, strict=False))
         elif shape.cls is None:
@@ -554,6 +582,7 @@ class Reader:
         return value
 
     def _stand_in(self, shape: Shape, value: Any, parts: list[Any], problem: str) -> Any:
+        """Return a substitute for an object that no class can hold: a `Foreign`, or plain data for a lenient reader."""
         if not self._is_lenient:
             value.parts = parts
             self.foreign.append((value, problem))
@@ -561,7 +590,7 @@ class Reader:
         value.update(zip(shape.fields, parts, strict=False))
         rest = parts[len(shape.fields) :]
         if shape.kind is ENUM or shape.kind.name in ("str", "int"):
-            return rest[-1]
+            return rest[-1]  # the scalar, or the name of an enum's member
         return tuple(rest) if rest else value
 
 

@@ -50,17 +50,17 @@ class Field(NamedTuple):
 @functools.lru_cache(maxsize=1024)
 def declared_fields(cls: Any) -> dict[str, Field]:
     """Return the fields that each instance has, in the order of their declaration."""
-    found = [*_declarations(cls)]
-    hints = hints_of(cls, with_extras=True) if found and not model_fields(cls) else {}
-    return {name: _field(hints.get(name, ...), default, factory) for name, default, factory in found}
+    declarations = [*_declarations(cls)]
+    hints = hints_of(cls, with_extras=True) if declarations and not model_fields(cls) else {}
+    return {name: _field(hints.get(name, ...), default, factory) for name, default, factory in declarations}
 
 
 @functools.lru_cache(maxsize=1024)
 def _private_defaults(cls: Any) -> dict[str, Any]:
     """Return the constant defaults of the private attributes of a Pydantic model."""
     private = getattr(cls, "__private_attributes__", {})
-    found = {name: _field(..., info.default, info.default_factory).default for name, info in private.items()}
-    return {name: value for name, value in found.items() if type(value) in SCALARS or kind_of(value.__class__)}
+    defaults = {name: _field(..., info.default, info.default_factory).default for name, info in private.items()}
+    return {name: value for name, value in defaults.items() if type(value) in SCALARS or kind_of(value.__class__)}
 
 
 def field_names(cls: type) -> list[str]:
@@ -74,9 +74,11 @@ def _declarations(cls: Any) -> Iterator[tuple[str, Any, Any]]:
         for field in dataclasses.fields(cls):
             default = NO_DEFAULT if field.default is dataclasses.MISSING else field.default
             factory = None if field.default_factory is dataclasses.MISSING else field.default_factory
+            # Leave out a field that the generated `__init__` does not set, because an instance may lack it.
             if field.init or factory or (default is not NO_DEFAULT and "__slots__" in vars(cls)):
                 yield field.name, default, factory
     elif issubclass(cls, msgspec.Struct):
+        # The defaults belong to the last fields.
         defaults = dict(zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False))
         for name in cls.__struct_fields__:
             value = defaults.get(name, msgspec.NODEFAULT)
@@ -90,6 +92,7 @@ def _declarations(cls: Any) -> Iterator[tuple[str, Any, Any]]:
 
 
 def _field(annotation: Any, default: Any, factory: Any) -> Field:
+    """Describe a field. A factory is tried out, to learn whether it returns the same default each time."""
     if factory is None:
         return Field(annotation, default, None if default is NO_DEFAULT else lambda: default)
     first = NO_DEFAULT
@@ -167,7 +170,7 @@ def new_struct(cls: Any, fields: dict[str, Any]) -> Any:
     if not hasattr(cls, "__post_init__"):
         return cls(**fields)
     value = _twin(cls)(**fields)
-    vars(object)["__class__"].__set__(value, cls)
+    vars(object)["__class__"].__set__(value, cls)  # `value.__class__ = cls`, which a frozen struct would refuse
     return value
 
 

@@ -31,6 +31,7 @@ def convert(value: Any, annotation: Any) -> Any:
         return msgspec.convert(value, annotation)
     except Exception as error:  # noqa: BLE001 (a validator of the application may raise anything)
         problem = msgspec.ValidationError(str(error))
+    # msgspec has refused some part. Convert the parts one by one, and keep those that may stay as they are.
     cls = get_origin(annotation) or annotation
     arguments = get_args(annotation)
     if value is None or cls in SCALARS:

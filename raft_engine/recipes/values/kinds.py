@@ -1,4 +1,8 @@
-"""The kinds of values that a replicated state may hold: how each is taken apart and put together."""
+"""The kinds of values that a replicated state may hold: how each is taken apart and put together.
+
+A value consists of *fields*, which are its attributes, and *parts*, which are its contents. The parts of
+a list are its items, and those of a date are its year, month and day.
+"""
 
 from __future__ import annotations
 
@@ -94,6 +98,7 @@ def sorted_in_slices(items: Iterator[Any], key_for: Callable[[set[type]], Callab
     if len(unsorted) <= SLICE:
         yield from sorted(unsorted, key=key)
         return
+    # A sample of the items gives the borders of the ranges.
     borders = sorted(item if key is None else key(item) for item in unsorted[::SLICE])
     ranges: list[list[Any]] = [[] for _ in range(len(borders) + 1)]
     while unsorted:
@@ -176,6 +181,7 @@ def _called(cls: Any, parts: list[Any], **options: Any) -> Any:
 
 
 def _folded(cls: Any, parts: list[Any]) -> Any:
+    """Create a time or datetime. Its last part is `fold`, which must be passed by name."""
     return _called(cls, parts[:-1], fold=parts[-1])
 
 
@@ -255,8 +261,9 @@ KINDS: Final[dict[type, Kind]] = {
 }
 PATTERN: Final = Kind("Pattern", lambda value: (value.pattern, value.flags), lambda _cls, parts: re.compile(*parts))
 URL: Final = Kind("Url", lambda value: (str(value),), lambda cls, parts: cls(_only(str, parts)))
-"""The kinds of fields of Pydantic models that 0.4.0 cannot read. Their classes are named like those
-of the application, so a call is written only if the programs of all members have them.
+"""Patterns and URLs occur in the fields of Pydantic models. They are not in `KINDS`, because 0.4.0 cannot
+read them. Instead they get names like the application's classes, so a call that contains one is written
+only if the programs of all members have that class.
 """
 BUILT_IN: Final[dict[str, type]] = {kind.name: cls for cls, kind in KINDS.items()}
 BY_NAME: Final = {kind.name: kind for kind in (*KINDS.values(), OBJECT, STRUCT, ENUM, PATTERN, URL)}
@@ -280,12 +287,13 @@ def kind_of(cls: type) -> Kind | None:
     base = next((base for base in cls.__mro__ if base in KINDS), None)
     if base is not None:
         return KINDS[base]
-    is_python = all(
+    # Any other class can be kept only if its attributes are all that it holds.
+    is_written_in_python = all(
         "__dict__" in vars(base) or "__slots__" in vars(base) or base.__dictoffset__ for base in cls.__mro__[:-1]
     )
     is_standard = cls.__module__.partition(".")[0] in sys.stdlib_module_names and not dataclasses.is_dataclass(cls)
-    is_plain: bool = cls.__new__ is object.__new__
-    return OBJECT if is_python and is_plain and not is_standard else None
+    has_default_new: bool = cls.__new__ is object.__new__
+    return OBJECT if is_written_in_python and has_default_new and not is_standard else None
 
 
 @functools.lru_cache(maxsize=1024)

@@ -24,8 +24,8 @@ same name.
 """
 
 
-def _is_engines(found: Any) -> bool:
-    return str(found.__module__).startswith("raft_engine.")
+def _is_engines(definition: Any) -> bool:
+    return str(definition.__module__).startswith("raft_engine.")
 
 
 class Names:
@@ -49,14 +49,16 @@ class Names:
         """
         self._is_version_3 = is_version_3
         self._by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}
-        self._names: dict[object, str] = {found: name for name, found in self._by_name.items()}
+        self._names: dict[object, str] = {cls: name for name, cls in self._by_name.items()}
         self._long: dict[str, type] = {}
+        """The classes by their long names, `module:name`."""
         self._seen: set[type] = {*KINDS, bool}
         self.aliases: dict[str, type] = {}
         bases = [base for base in owner.__mro__ if base is not object]
         members = [(name, member) for base in bases for name, member in vars(base).items()]
         methods = [(name, getattr(member, "method", member)) for name, member in members]
         self.modules = [*dict.fromkeys(base.__module__ for base in bases if is_version_3 or not _is_engines(base))]
+        # The first class or function to claim a name keeps it. So the order of these steps must not change.
         self._add_annotations(owner)
         for (_, method), (_, member) in zip(methods, members, strict=True):
             is_command_or_query = method is not member
@@ -72,13 +74,13 @@ class Names:
         items = [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]
         if not self._is_version_3:  # a class of this module takes precedence over a subclass of an imported class
             items.sort(key=lambda item: isinstance(item[1], type) and item[1].__module__ != module)
-        for name, found in items:
-            if isinstance(found, type):
-                self._add_class(found)
-                if name != found.__name__ and self.given_name(found) and not _is_engines(found):
-                    self.aliases[name] = found
-            elif isinstance(found, FunctionType) and found.__module__ == module:
-                self.add_function(name, found)
+        for name, value in items:
+            if isinstance(value, type):
+                self._add_class(value)
+                if name != value.__name__ and self.given_name(value) and not _is_engines(value):
+                    self.aliases[name] = value
+            elif isinstance(value, FunctionType) and value.__module__ == module:
+                self.add_function(name, value)
 
     def _add_annotations(self, annotated: Any) -> None:
         for annotation in hints_of(annotated).values():
@@ -86,6 +88,12 @@ class Names:
                 self._add_class(cls, with_constructors=not self._is_version_3)
 
     def _add_class(self, cls: type, *, with_constructors: bool = False, in_model: bool = False) -> None:
+        """Give a name to a class, and to the classes that its instances may hold.
+
+        Args:
+            with_constructors: Whether to follow the annotations of an ordinary class's `__init__` too.
+            in_model: Whether a Pydantic model holds the class. Only then do patterns and URLs get a name.
+        """
         is_for_models = kind_of(cls) in (PATTERN, URL)
         if cls in self._seen or kind_of(cls) is None or (is_for_models and not in_model):
             return
@@ -106,9 +114,7 @@ class Names:
 
     def classes(self) -> dict[str, type]:
         """Return the classes that have a name here, without the built-in ones."""
-        return {
-            name: found for name, found in self._by_name.items() if isinstance(found, type) and found not in (*KINDS, bool)
-        }
+        return {name: cls for name, cls in self._by_name.items() if isinstance(cls, type) and cls not in (*KINDS, bool)}
 
     def add_function(self, name: str, function: FunctionType) -> None:
         """Add a function and the lambdas in it, which may be the factory of a `defaultdict`."""
@@ -118,10 +124,11 @@ class Names:
             if not code.co_freevars and not code.co_argcount:
                 self.add_function(f"{name}.{number}", FunctionType(code, function.__globals__))
 
-    def _add(self, name: str, key: object, found: object) -> None:
+    def _add(self, name: str, key: object, definition: object) -> None:
+        """Register a name, unless it is taken or the object has one. `key` is the class, or the code of the function."""
         if key not in self._names and name not in self._by_name:
             self._names[key] = name
-            self._by_name[name] = found
+            self._by_name[name] = definition
 
     def given_name(self, cls: type) -> str | None:
         """Return the name of one of `classes`, else None."""

@@ -95,7 +95,12 @@ def _pieces(value: Any) -> Iterator[bytes]:
 
 
 def _batches(pairs: Iterator[tuple[Any, Any]], collect: Any) -> Iterator[bytes]:
-    """Encode the items of a container, many in one call. A large item is encoded by itself."""
+    """Encode the items of a container, many in one call. A large item is encoded by itself.
+
+    Args:
+        pairs: The keys and items. For a sequence, each key is None.
+        collect: Turns some pairs into a container to encode: `dict`, or `_items` for a sequence.
+    """
     batch: list[tuple[Any, Any]] = []
     weight = 0
     for key, item in pairs:
@@ -122,16 +127,17 @@ def _size(container: Any) -> int:
     size = 0
     todo = [container]
     while todo:
-        found = todo.pop()
-        size += len(found)
+        current = todo.pop()
+        size += len(current)
         if size > SLICE:
             break
-        items = found.values() if isinstance(found, dict) else found
+        items = current.values() if isinstance(current, dict) else current
         todo += [item for item in items if isinstance(item, _CONTAINERS)]
     return size
 
 
 def _without_head(batch: list[tuple[Any, Any]], collect: Any) -> bytes:
+    """Encode a batch as a map or array, and cut off the head, so that the items continue the enclosing container."""
     return encode(collect(batch))[len(_head(len(batch), 0, 0)) :]
 
 
@@ -140,7 +146,7 @@ def _items(batch: list[tuple[Any, Any]]) -> list[Any]:
 
 
 def _head(count: int, short: int, long: int) -> bytes:
-    """Return the head of a msgpack map or array."""
+    """Return the head of a msgpack map or array. `short` and `long` are its type bytes for 4-bit and 16-bit counts."""
     if count < 16:
         return bytes([short | count])
     if count < 1 << 16:
