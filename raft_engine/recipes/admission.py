@@ -3,6 +3,9 @@
 The member that receives a call runs this check, whether the call comes from its own process or from
 a client. That member also puts its own time into the entry, so a client's clock has no effect on
 the state.
+
+A call arrives in the exact or the plain form (codec.py). It is checked against the *program* of each
+member, which describes that member's version of the class (program.py).
 """
 
 from __future__ import annotations
@@ -76,13 +79,16 @@ def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -
     if isinstance(call, ExactCall) and state.keeps_plain_calls:
         if getattr(state.commands.get(call.name), "recipes_since", 1) <= PLAIN_VERSION:
             raise PlainOnly(KEEPS_PLAIN)
-        call = msgspec.structs.replace(call, wants_plain=True)  # the result tells the client how locks behave
+        # This command exists only in the exact form. A plain result tells the client that the cluster
+        # keeps plain calls, which decides how its locks behave.
+        call = msgspec.structs.replace(call, wants_plain=True)
     if isinstance(call, Call):
         what = plain_method(codec, call, members, is_command=True)
         exact = _made_exact(codec, what, call, data, members) if state.is_recorded else None
         if exact is None:
             _check_versions(state, what, members)
-            return msgspec.msgpack.encode((call.name, now_ms, _decode_raw(data)[2]))
+            _, _, encoded_arguments = _decode_raw(data)
+            return msgspec.msgpack.encode((call.name, now_ms, encoded_arguments))
         call = exact
     check_fit(codec, call, members, is_command=True)
     _check_versions(state, state.commands[call.name], members)
@@ -104,16 +110,19 @@ def _expectation(state: State, call: ExactCall) -> bytes:
 
 
 def _not_everywhere(state: State, command: str, members: Collection[int]) -> list[str]:
-    """Return this node's attributes that another member lacks, which are set aside for the command.
+    """Return this node's attributes that another member lacks.
+
+    These are *set aside* for the command: it sees their first values, and its changes to them are undone.
 
     Raises:
-        NotYetSupported: The versions of the command store its effect in different attributes, so
-            setting those aside would lose the effect. Programs before version 5 cannot rule that out.
+        NotYetSupported: The command changes such an attribute, and its effect could be lost.
     """
     programs = state.programs.in_force(members)
     if {program.id for program in programs.values()} <= {state.program.id}:
         return []
     changes = [{*program.changes.get(command, ())} for program in programs.values()]
+    # No effect is lost if one version changes only attributes that all versions change, because the
+    # others then only add to its effect. Programs before version 5 say too little to rely on that.
     only_adds = state.version >= TRACKED and set.intersection(*changes) in changes
     if not only_adds:
         for name in sorted(set.union(*changes)):
@@ -132,13 +141,13 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
         NotYetSupported: Only other members have the method.
     """
     methods = codec.state.methods(is_command=is_command)
-    found = [method for method in methods.values() if method.plain_name == call.name]
-    if found and not codec.has_plain_name(found[0]):
+    matching = [method for method in methods.values() if method.plain_name == call.name]
+    if matching and not codec.has_plain_name(matching[0]):
         raise Rejected(
             f"several methods are called {call.name!r} in raft_engine 0.3.0; use functools.wraps in their decorator"
         )
-    if found:
-        return found[0]
+    if matching:
+        return matching[0]
     if call.name in methods:
         return methods[call.name]
     problem = f"{codec.state.owner} has no {'command' if is_command else 'query'} {call.name!r:.100} on this member"
@@ -149,8 +158,7 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
 
 
 def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, members: Collection[int]) -> ExactCall | None:
-    """Convert a plain call to the exact form, so that applying it runs no
-    constructor.
+    """Convert a plain call to the exact form, so that applying it runs no constructor.
 
     Returns:
         None if only the plain form can hold the arguments, and all members have the same interface.
@@ -206,7 +214,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
     neutral = Neutral(call, state)
     programs = state.programs.in_force(members)
     own_problem = neutral.problem(state.program, is_command=is_command)
-    must_fit_others = is_command and {program.id for program in programs.values()} - {state.program.id}
+    must_fit_others = is_command and any(program.id != state.program.id for program in programs.values())
     if own_problem or must_fit_others:
         problems = {
             node: own_problem if program.id == state.program.id else neutral.problem(program, is_command=is_command)
@@ -215,7 +223,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
         _refuse_misfit(own_problem, problems)
     if neutral.objects and is_command:
         try:
-            codec.arguments(call)
+            codec.arguments(call)  # a trial: if building the objects fails in `apply`, every node stops
         except Exception as error:
             raise Rejected(f"the arguments of {call.name} cannot be read: {error!r:.200}") from error
 

@@ -2,10 +2,10 @@
 
 A member first reports the versions that it knows, in a form that all releases read. Once every
 member has reported version 4, each member announces its program. The first announcement begins
-version 4 of the state.
+version 4 of the state, by setting the version of the id 0 to 4.
 
-That announcement sets the version of the id 0 to 4. These entries have the plain form, with the
-following arguments:
+state.py explains the reports. The other entries are calls in the plain form (codec.py), with the
+following names and arguments:
 
 - `-program`: `node`; `members`; `program`, the msgpack of a `Program`, whose id is the first 12
   hexadecimal digits of its SHA-256; `first_values`, the msgpack `[[attribute, …], frames]`, whose
@@ -99,15 +99,19 @@ def members_of(raft: ServiceRaft) -> Collection[int]:
 
 def due_entries(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[bytes]:
     """Return the entries that a node still has to write. More may become due once these are applied."""
-    known = state.versions
-    own = max((command.since for command in state.commands.values()), default=1)
-    reports = [] if known.get(node, 1) == own else [Report(node, own)]
-    is_new = known.get(-node, 1) != RECIPES_VERSION
-    if is_new and CLUSTER not in known and has_snapshot:
+    reported = state.versions
+    reports = []
+    commands_version = max((command.since for command in state.commands.values()), default=1)
+    if reported.get(node, 1) != commands_version:
+        reports.append(Report(node, commands_version))
+    has_other_release = reported.get(-node, 1) != RECIPES_VERSION
+    if has_other_release and CLUSTER not in reported and has_snapshot:  # the snapshot has version 2
         reports.append(Report(CLUSTER, SORTED))
-    if is_new or (not state.is_exact and state.all_know(EXACT, members)):
+    may_become_exact = not state.is_exact and state.all_know(EXACT, members)  # one more report begins version 3
+    if has_other_release or may_become_exact:
         reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
     entries = [entry_of(REPORT, report) for report in (*_reports_on_calls(state, node, members), *reports)]
+    # The announcement that begins version 4 must wait until this node's reports are applied.
     if _lacks_program(state, node, members) and (state.is_recorded or not reports):
         return [_announcement(state, node, members), *entries]
     return entries
@@ -126,17 +130,17 @@ def _may_use(version: int, state: State, members: Collection[int]) -> bool:
 
 
 def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
-    """Return the reports that keep plain calls, or end them when the last member asks for exact calls."""
-    known = state.versions
+    """Return this node's due reports on the choice between plain and exact calls ("Plain calls" in state.py)."""
+    reported = state.versions
     wish = RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
     if not (state.keeps_plain_calls and node in members):
         return []
     if not state.is_recorded:
-        return [] if CALLS in known else [Report(CALLS, PLAIN_VERSION)]
-    wishes = {wish if member == node else known.get(CALLS + member) for member in members}
+        return [] if CALLS in reported else [Report(CALLS, PLAIN_VERSION)]
+    wishes = {wish if member == node else reported.get(CALLS + member) for member in members}
     if wishes == {RECORDED}:
         return [Report(CALLS, RECORDED)]
-    is_reported = known.get(CALLS + node, PLAIN_VERSION) == wish
+    is_reported = reported.get(CALLS + node, PLAIN_VERSION) == wish
     return [] if is_reported else [Report(CALLS + node, wish)]
 
 
@@ -154,13 +158,16 @@ class Announcer:
         self._state = state
         self._leases = leases
         self._old_writes: list[tuple[int, int]] = []
+        """The session and number of each write whose result `forget_results` will drop at `_forgets_at`."""
         self._forgets_at = 0.0
         self._has_waited = False
+        """Whether a call has waited for the other members' reports since the engine started."""
         self._logged: SetAside | None = None
         self._ready_with: object = None
         """The members, programs and versions with which this node was last found to be ready."""
 
     def _is_due(self, raft: ServiceRaft) -> bool:
+        """Return whether this node has a report or an announcement to write."""
         state = self._state
         members = members_of(raft)
         if _reports_on_calls(state, raft.node_id, members):
@@ -206,9 +213,11 @@ class Announcer:
         def due(_machine: object) -> list[bytes]:
             return due_entries(self._state, raft.node_id, members_of(raft), has_snapshot=raft.metrics().snapshot.index > 0)
 
-        for _ in range(3):  # the versions, the beginning of version 3, the program
+        # Each round may make the next one due: the node's versions, the switch to version 3, its program.
+        for _ in range(3):
             entries = await raft.read(InThread(due))
             silent = await check_removal(self._state, raft)
+            # This version may lack attributes. It is announced only if the leader was among those who agreed.
             if silent and raft.current_leader in (None, *silent):
                 raise raft.no_leader("no leader has said which attributes its commands need")
             for data in entries:
@@ -217,7 +226,11 @@ class Announcer:
                 return
 
     async def _keep_time(self, raft: ServiceRaft, *, takes_long: bool) -> float:
-        """Check the leases and, on the leader, record their ages. Return the CPU time of the check."""
+        """Do the periodic work, and return the CPU time that the check of the leases took.
+
+        The work is to drop old results, to record the ages of the leases if this node leads, and to take
+        a snapshot if the state wants one.
+        """
 
         def check(_machine: object) -> tuple[Any, float]:
             self.forget_results()
@@ -258,7 +271,8 @@ class Announcer:
         facts = members_of(raft), self._state.programs, self._state.versions.copy()
         if self._has_waited and facts == self._ready_with:
             return
-        # During a deploy, a node that lags would set aside attributes that are in effect already.
+        # While the programs differ, each call first catches up with the log. Otherwise a node that lags
+        # could miss the end of a deploy, and set aside attributes that all members have by now.
         own = self._state.program
         programs = self._state.programs.in_force(members_of(raft)).values()
         is_mixed = any(other.interface_id != own.interface_id or own.missing_in(other) for other in programs)
@@ -267,7 +281,7 @@ class Announcer:
             return
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
-        await raft.read(lambda _: None, timeout_s=timeout_s)
+        await raft.read(lambda _: None, timeout_s=timeout_s)  # catch up with the log
         if not self._has_waited:
             with contextlib.suppress(WaitTimeout):
                 await raft.wait(min(REPORTS_S, timeout_s)).metrics(lambda _: self._has_heard_all(raft), "all reports")

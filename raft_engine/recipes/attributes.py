@@ -68,18 +68,18 @@ def declared(cls: Any) -> dict[str, Any]:
     Raises:
         TypeError: The type of an attribute cannot be stored in a snapshot.
     """
-    found = {}
+    annotations = {}
     for name, annotation in get_type_hints(cls).items():
         if name[0] == "_" or name in cls.raft_local or ClassVar in (annotation, get_origin(annotation)):
             continue
-        found[name] = _without_final(annotation)
-        for mentioned in classes_in(found[name]):
+        annotations[name] = _without_final(annotation)
+        for mentioned in classes_in(annotations[name]):
             if not _may_be_kept(mentioned):
                 raise TypeError(
                     f"{cls.__name__}.{name}: a {mentioned.__qualname__} cannot be kept in a snapshot; "
                     f"store plain data or a dataclass, or {LOCAL_HINT}"
                 )
-    return found
+    return annotations
 
 
 def _without_final(annotation: Any) -> Any:
@@ -90,6 +90,7 @@ def _without_final(annotation: Any) -> Any:
 
 
 def _may_be_kept(cls: Any) -> bool:
+    """Return whether a snapshot may be able to store the values of an attribute that is annotated with this class."""
     is_general = cls in (object, type, UnionType) or cls.__module__ in ("typing", "numbers", "collections.abc")
     if is_general:
         return not issubclass(cls, collections.abc.Iterator | collections.abc.Awaitable)

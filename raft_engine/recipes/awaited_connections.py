@@ -22,9 +22,11 @@ from raft_engine.recipes import connections
 from raft_engine.recipes.connections import KEEP_ALIVE_S, RAFT_HEADERS, SEND_BYTES, NoResponseError, NotSentError, Response
 
 CLOSE_AFTER_S: Final = 5.0
+"""How long the connections of a client stay open after the client was garbage-collected."""
 _TAKEN: Final[ContextVar[list[asyncio.Transport]]] = ContextVar("taken")
 """The connections that the connector has taken for the request of this task."""
 _Sessions = dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, object]]
+"""Each loop's session, and its generator from `_session_of_loop`. Dropping the generator closes the connections."""
 
 
 class AwaitedPool:
@@ -74,12 +76,12 @@ class AwaitedPool:
     async def _session(self) -> aiohttp.ClientSession:
         loop = asyncio.get_running_loop()
         if loop not in self._sessions or self._sessions[loop][0].closed:
-            for known, (session, _) in self._sessions.copy().items():
-                if known.is_closed():
+            for earlier, (session, _) in self._sessions.copy().items():
+                if earlier.is_closed():
                     session.detach()
-                    self._sessions.pop(known, None)
-            closing = _session_of_loop(self._tls)
-            self._sessions[loop] = await anext(closing), closing
+                    self._sessions.pop(earlier, None)
+            generator = _session_of_loop(self._tls)
+            self._sessions[loop] = await anext(generator), generator
         return self._sessions[loop][0]
 
 
@@ -92,13 +94,14 @@ async def _session_of_loop(tls: ssl.SSLContext) -> AsyncGenerator[aiohttp.Client
 
 def _close(sessions: _Sessions, pid: int) -> None:
     """Close the connections of a client that is no longer used, unless they belong to a parent process."""
-    for loop, (session, closing) in sessions.copy().items():
+    for loop, (session, generator) in sessions.copy().items():
         session.detach()  # otherwise aiohttp logs an error if the loop never runs again
         # Close after a delay. A client is often dropped just before its loop stops, which would
         # cancel the closing. In that case the loop's own shutdown closes the connections.
         if pid == os.getpid():
             with contextlib.suppress(RuntimeError):
-                loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, [closing].clear)
+                last_reference = [generator]
+                loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, last_reference.clear)
 
 
 class _Resolver(AbstractResolver):
@@ -115,14 +118,14 @@ class _Resolver(AbstractResolver):
 
 
 def _addresses(host: str, port: int, wanted: socket.AddressFamily) -> list[ResolveResult]:
-    found = []
+    results = []
     flags = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
     for family, _, proto, _, address in socket.getaddrinfo(host, port, wanted, socket.SOCK_STREAM):
         scope = f"%{address[3]}" if len(address) == 4 and address[3] else ""  # of a link-local IPv6 address
-        found.append(
+        results.append(
             ResolveResult(hostname=host, host=f"{address[0]}{scope}", port=port, family=family, proto=proto, flags=flags)
         )
-    return found
+    return results
 
 
 class _Connector(aiohttp.TCPConnector):

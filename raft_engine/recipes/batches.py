@@ -26,6 +26,9 @@ from raft_engine.types.reply import BATCH_CALLS_MAX
 QUEUE_S: Final = 0.02
 """The longest time that batching adds to the duration of a call."""
 
+_REQUEST: Final = object()
+"""Stands for the request itself in `_Caller.unfinished`."""
+
 Call = TypeVar("Call")
 Answer = TypeVar("Answer")
 Send = Callable[[list[Call]], Coroutine[Any, Any, Sequence[Answer]]]
@@ -42,7 +45,10 @@ class _Caller(Generic[Call, Answer]):
         self.call = call
         self.signal = style.signal()
         self.unfinished: set[object] | None = None
-        """Once the call is in a batch: the callers that have not taken their answer, and None until the request ends."""
+        """The parts of this call's batch that have not ended, or None while the call is queued.
+
+        The parts are `_REQUEST`, and each caller until it has taken its answer. The callers share the set.
+        """
         self.is_done = False
         self.error: Exception | None = None
 
@@ -93,7 +99,7 @@ class Batches(Generic[Call, Answer]):
             while not me.is_done:
                 await me.signal.wait(math.inf)
         finally:
-            self._leave(destination, queue, me, me)
+            self._leave(destination, queue, me, part=me)
         if me.error is not None:
             raise me.error
         return me.answer
@@ -108,7 +114,7 @@ class Batches(Generic[Call, Answer]):
             queue.remove(me)
             batch = [me, *queue[: BATCH_CALLS_MAX - 1]]
             del queue[: BATCH_CALLS_MAX - 1]
-            unfinished: set[object] = {None, *batch}
+            unfinished: set[object] = {_REQUEST, *batch}
             for caller in batch:
                 caller.unfinished = unfinished
             return batch
@@ -120,6 +126,7 @@ class Batches(Generic[Call, Answer]):
         batch: list[_Caller[Call, Answer]],
         send: Send[Call, Answer],
     ) -> None:
+        # The other callers get this error if the request ends with an exception that is not shared.
         error: Exception | None = SenderInterruptedError("the caller that sent the request was interrupted")
         try:
             for caller, answer in zip(batch, await send([caller.call for caller in batch]), strict=True):
@@ -133,7 +140,7 @@ class Batches(Generic[Call, Answer]):
                 caller.is_done = True
             for caller in batch[1:]:
                 caller.signal.set()
-            self._leave(destination, queue, batch[0], None)
+            self._leave(destination, queue, batch[0], part=_REQUEST)
 
     def _leave(
         self, destination: Hashable, queue: list[_Caller[Call, Answer]], caller: _Caller[Call, Answer], part: object

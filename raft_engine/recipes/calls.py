@@ -1,4 +1,7 @@
-"""Commands and queries: their decorators, their errors, and the plain form of their calls."""
+"""Commands and queries: their decorators, their errors, and the plain form of their calls.
+
+The *plain* form is the ordinary msgpack of 0.3.0 and earlier. codec.py has the newer, exact form.
+"""
 
 from __future__ import annotations
 
@@ -130,7 +133,10 @@ def query(method: Callable[Concatenate[Any, P], R]) -> Query[P, R]:
 class Method(Generic[P, R]):
     """A command or a query. On an instance it is a function that sends the call."""
 
-    since = recipes_since = 1
+    since = 1
+    """The first version of the application that has this method."""
+    recipes_since = 1
+    """The first `RECIPES_VERSION` that has this method."""
     is_renewal = False
     """Whether the method renews a lease, and so must not wait behind other calls."""
 
@@ -141,8 +147,9 @@ class Method(Generic[P, R]):
             raise TypeError(f"{method.__qualname__} is a generator, so a call would do nothing; return a list instead")
         self.method = method
         self.name: str = method.__name__
+        """The name of the method in its class, which `__set_name__` sets."""
         self.plain_name = self.name
-        """`name` is the name of the attribute. The plain form of a call uses the name of the function."""
+        """The name in a plain call, which is that of the function. An alias or a decorator can make the two differ."""
         self._is_named = False
         self.is_built_in = method.__module__.startswith("raft_engine.")
         self.signature = inspect.signature(method)
@@ -187,6 +194,7 @@ class Method(Generic[P, R]):
             return {}
 
     def __set_name__(self, owner: type, name: str) -> None:
+        # A second name for the same method, as in `alias = method`, gets a copy of its own.
         named = copy.copy(self) if self._is_named and name != self.name else self
         named.name = name
         named._is_named = True  # noqa: SLF001 (of this class)
@@ -207,9 +215,9 @@ class Method(Generic[P, R]):
     def __get__(self, machine: Any, _owner: type | None = None, /) -> Any:
         if machine is None:
             return self
-        if machine.applying_thread == get_ident():
+        if machine.applying_thread == get_ident():  # inside a command
             return functools.partial(self.method, machine)
-        if get_ident() in machine.raft_readers:
+        if get_ident() in machine.raft_readers:  # inside a query or `look`
             return functools.partial(self.run_while_reading, machine)
         return functools.partial(machine.raft_send, self)
 
@@ -301,21 +309,28 @@ class Method(Generic[P, R]):
         name = reply.error
         text = reply.text
         module, _, path = reply.origin.partition(":")
-        found: Any = sys.modules.get(module)
-        for part in path.split("."):
-            found = getattr(found, "__dict__", {}).get(part)
-        if found is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
+        original = _loaded_object(module, path)
+        if original is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
             return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))
-        places = [inspect.unwrap(self.method).__globals__]
+        namespaces = [inspect.unwrap(self.method).__globals__]
         if not module:
-            places += [vars(builtins), vars(errors), globals()]
-        for kind in (found, *(names.get(name) for names in places)):
+            namespaces += [vars(builtins), vars(errors), globals()]
+        candidates = [original] + [namespace.get(name) for namespace in namespaces]
+        for kind in candidates:
             if isinstance(kind, type) and issubclass(kind, Exception):
                 try:
                     return _error_of(kind, text)
                 except Exception:  # noqa: BLE001 (a text is not enough, as for an ExceptionGroup)
                     break
         return RuntimeError(text if name in text else f"{name}: {text}")
+
+
+def _loaded_object(module: str, path: str) -> Any:
+    """Return the object with a dotted name in a module that is already imported, or None."""
+    value: Any = sys.modules.get(module)
+    for part in path.split("."):
+        value = getattr(value, "__dict__", {}).get(part)
+    return value
 
 
 def too_deep(name: str) -> str:
@@ -335,13 +350,13 @@ def _error_of(kind: type[Exception], text: str) -> Exception:
         error = kind(text)
         if str(error) == (repr(text) if isinstance(error, KeyError) else text):
             return error
-    plain = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
-    names = {"__module__": kind.__module__, "__reduce__": lambda _self: (_error_of, (kind, text))}
+    base_methods = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
+    identity = {"__module__": kind.__module__, "__reduce__": lambda _self: (_error_of, (kind, text))}
     if kind.__module__.startswith("pydantic_core") and hasattr(kind, "from_exception_data"):
         # This class has no constructor. Programs of 0.4.0 catch its errors as `RuntimeError`.
-        both: Any = type(kind.__name__, (kind, RuntimeError), names | {"__str__": lambda _self: text})
+        both: Any = type(kind.__name__, (kind, RuntimeError), identity | {"__str__": lambda _self: text})
         return cast("Exception", both.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}]))
-    subclass: type[Exception] = type(kind.__name__, (kind,), plain | names)
+    subclass: type[Exception] = type(kind.__name__, (kind,), base_methods | identity)
     return subclass(text)
 
 
@@ -364,8 +379,11 @@ class Command(Method[P, R]):
         raise RuntimeError(f"{self.name} is a command, so a query or a function passed to look() cannot call it")
 
     def result_again(self, kept: Any) -> Reply | Failure:
-        """Rebuild the outcome of an earlier attempt from `kept`, the value that the session table
-        has stored.
+        """Rebuild the outcome of an earlier attempt from what the session table has stored.
+
+        Args:
+            kept: The encoded result; or the type of an exception, as `module:name` or only a name; or
+                None if the result was not stored.
         """
         if isinstance(kept, str):
             name = kept.rpartition(":")[2].rpartition(".")[2]
@@ -382,14 +400,13 @@ class Command(Method[P, R]):
 
 
 def failure_of(error: BaseException) -> Failure | None:
-    """Return the result of a command that raised `error`, or None if the error is a fault of this
-    node.
+    """Return the result of a command that raised `error`, or None if the error is a fault of this node.
 
-    An error that the operating system or the interpreter raised, and not a `raise` statement, is a
-    fault of this node: the other nodes would not have that error.
+    A fault of this node is an `OSError` with an errno, a `MemoryError` or a `KeyboardInterrupt` that no
+    `raise` statement has raised. The other nodes would not have that error.
     """
-    is_systems = isinstance(error, OSError) and error.errno is not None
-    if (is_systems or isinstance(error, MemoryError | KeyboardInterrupt)) and not _is_from_raise(error):
+    is_from_system = isinstance(error, OSError) and error.errno is not None
+    if (is_from_system or isinstance(error, MemoryError | KeyboardInterrupt)) and not _is_from_raise(error):
         return None
     if isinstance(error, Exception):
         return Failure(error)
@@ -399,6 +416,7 @@ def failure_of(error: BaseException) -> Failure | None:
 
 
 def _is_from_raise(error: BaseException) -> bool:
+    """Return whether the innermost frame of the error's traceback was at a `raise` statement."""
     last = error.__traceback__
     while last is not None and last.tb_next is not None:
         last = last.tb_next

@@ -1,8 +1,11 @@
-"""Keeps a wrong clock from stopping `now_ms`, which never goes back by itself.
+"""Limits the harm that a wrong clock does to `now_ms`, the time that commands see.
 
-The leader corrects a time from a follower whose clock is ahead. It does not refuse the call,
-because its own clock may be the wrong one. If the leader's clock was ahead, the nodes raise the
-alarm `time_ahead`, and `reset_time` is the repair.
+`now_ms` never goes back by itself. So one call from a clock that is ahead would freeze it, until the
+real time has caught up.
+
+If a follower forwards a call whose time is ahead, the leader puts in its own time. It does not refuse
+the call, because its own clock may be the wrong one. If the leader's clock was ahead, the nodes raise
+the alarm `time_ahead`, and `reset_time` is the repair.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ def not_ahead(data: bytes) -> bytes:
     """
     numbered = split_data(data)
     now_ms = time.time_ns() // 1_000_000
-    encoded = data if numbered is None else numbered[3]
+    encoded = data if numbered is None else numbered[3]  # the call, without the header of its session
     with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # `check` judges other data
         call = decode_any_call(encoded)
         if isinstance(call, ExactCall) and call.now_ms > now_ms + SKEW_MS_MAX:

@@ -5,24 +5,33 @@ earlier versions is still read, and is written for members and clients that know
 Callers also send it to a cluster that keeps plain calls (see state.py), and for arguments that only
 the plain form can hold.
 
+**The plain form**
+
 The plain form is the msgpack array `[name, time in ms, {argument: value}]`. An entry with an
 empty name and the arguments `{node, version}` is a *report*, in which a node states a version that it
 supports. If the first argument is the node's id, the version is that of the application's commands. If
 it is the negated id, the version is that of the recipes' format.
+
+**Sessions**
 
 From version 2 on, a command is a numbered write of a session: `f1a75e5510a1d3c9`, then session, number
 and floor with 8 bytes each, then the command. The floor is the number below which the client has
 received every result. An entry that consists of only the first 8 bytes opens a session. Such entries,
 and the command `lock_queue`, are only written once every member has reported version 2.
 
+**The exact form**
+
 An exact call is `c1 04`, then the msgpack array `[name, [parameter, …], frames, time in ms, program id,
 wants plain, [attribute, …]]`. The frames have one value for each parameter. The member that receives
 the call sets the time and the id of its own program. If an older client sends a plain call, the
 receiving member converts it to an exact call and sets `wants plain`, so that the client gets its result
-in the plain form. The last item of the array lists the attributes that some other member lacks. The
-command sees the initial values of those attributes, and cannot change them. The command also cannot
-change an attribute that the receiving member's version of the class lacks. An exact result is `c1 04`,
-then frames with one value.
+in the plain form.
+
+The last item of the array lists the attributes that some other member lacks. The command sees the
+initial values of those attributes, and cannot change them. The command also cannot change an attribute
+that the receiving member's version of the class lacks.
+
+An exact result is `c1 04`, then frames with one value.
 
 A query has no program id. If it has the word `columns` in that place, its result may have the form of
 values/columns.py. With the word `watched`, a lease counts as expired only once the log says so.
@@ -118,17 +127,19 @@ class _Listed:
         self._by_name = built_in | {"bool": bool} | classes
         self._names = {cls: name for name, cls in self._by_name.items()}
 
-    def name_of(self, found: Any) -> str:
-        if found not in self._names:
-            raise CannotKeep(f"no annotation of the class names {found.__qualname__}, or a base class of it")
-        return self._names[found]
+    def name_of(self, cls: Any) -> str:
+        if cls not in self._names:
+            raise CannotKeep(f"no annotation of the class names {cls.__qualname__}, or a base class of it")
+        return self._names[cls]
 
     def find(self, name: str) -> Any:
         return self._by_name.get(name)
 
 
 _NEUTRAL: Final = _Listed({})
+"""A reader with this catalog builds the built-in types, and leaves the application's objects as `Foreign`."""
 _NO_CLASSES: Final = _Listed(dict.fromkeys(BUILT_IN))
+"""A reader with this catalog leaves every object as a `Foreign`, even one of a built-in type."""
 
 
 class Neutral:
@@ -148,7 +159,7 @@ class Neutral:
             if values is None:
                 reader = Reader(_NEUTRAL, depth_max=NESTING_MAX)
                 values = [*reader.read([call.values])]
-                self.objects = [found for found, _ in reader.foreign]
+                self.objects = [foreign for foreign, _ in reader.foreign]
             self.arguments = dict(zip(call.parameters, values, strict=True))
         except RecursionError:
             raise Rejected(too_deep(call.name)) from None
@@ -185,6 +196,8 @@ class Codec:
 
     @functools.cached_property
     def _named(self) -> _Listed:
+        """The catalog of the classes that a call may contain, which are those that annotations lead to."""
+        # Aliases come first, because a class with several names is written under the last one.
         names = sorted(self.state.program.named_classes(), key=lambda name: name not in self.state.names.aliases)
         return _Listed({name: self.state.names.find(name) for name in names})
 
@@ -203,6 +216,7 @@ class Codec:
             TypeError, OverflowError: An argument cannot be encoded.
         """
         types = method.types
+        # The fast path: every argument is a scalar that needs no conversion.
         if all(type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()):
             return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]), program=form)
         writer = Writer(self._named, Purpose.CALL)
@@ -260,24 +274,31 @@ class Codec:
             return method.decode_plain_result(data)
         frames = data[len(EXACT_MARK) :]
         (result,) = scalars_in(frames) or self._read_result(method, frames)
-        is_conformed = is_own if isinstance(method, Command) else method.is_built_in and _is_flat(result)
-        if not is_conformed:
+        if isinstance(method, Command):
+            needs_conversion = not is_own
+        else:
+            needs_conversion = not (method.is_built_in and _is_flat(result))
+        if needs_conversion:
             with suppress(RecursionError):
                 return conformed(result, method.types.get("return", Any), Role.RESULT)
         return result
 
     def _read_result(self, method: Method[..., Any], data: bytes) -> list[Any]:
+        """Decode a result that another version of the class may have written. Return a list with that one value."""
+
         def renamed(shape: Shape) -> Any:
-            seen = [known.name or "" for known in reader.shapes]
-            return self.state.names.find(self.state.program.successor_of_shape(shape, result_place(method), seen) or "")
+            names_so_far = [earlier.name or "" for earlier in reader.shapes]
+            successor = self.state.program.successor_of_shape(shape, result_place(method), names_so_far)
+            return self.state.names.find(successor or "")
 
         reader = ColumnReader(self.state.names, renamed=renamed, is_lenient=True)
         values = [*reader.read([data])]
         if not reader.has_columns:
             return values
         are_missing = {self.state.names.find(shape.name) is None for shape in reader.shapes if shape.name}
-        if len(are_missing) > 1:
-            # The successor of a missing class depends on which known classes precede it, row by row.
+        if are_missing == {True, False}:
+            # This process has only some of the classes. `renamed` depends on the order in which the
+            # classes appear, and columns change that order. So encode the result by rows, and read that.
             (result,) = ColumnReader(_NO_CLASSES).read([data])
             return self._read_result(method, self.encode_result(result)[len(EXACT_MARK) :])
         return values
@@ -305,8 +326,9 @@ class Request:
         """Encode the call.
 
         Args:
-            form: `WANTS_COLUMNS` for a query that runs once, or `WATCHED`. A watch compares the bytes of
-                results, so it needs the form that members of all versions have.
+            form: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
+                A watch never asks for columns. It compares the bytes of results from different
+                members, and members before 0.5.0 cannot write columns.
 
         Raises:
             Rejected: An argument does not fit its annotation.
@@ -324,11 +346,17 @@ class Request:
                 raise
             self.data = self.plain()
         if not (codec.has_exact_calls or SCALARS.issuperset(map(type, arguments.values()))):
+            # The plain form may be needed later. `plain` caches it now, because the caller may
+            # change a mutable argument before it awaits the call.
             with suppress(Exception):
-                self.plain()  # the caller may change the arguments before it awaits the call
+                self.plain()
 
     def _may_be_plain(self, error: Exception) -> bool:
-        """Return whether to send the plain form, after the exact form has failed with `error`."""
+        """Return whether to send the plain form, after the exact form has failed with `error`.
+
+        That is right if the cluster has only plain calls. It is also right, with a warning, if the exact
+        form cannot hold an argument whose plain form fits the annotation.
+        """
         with suppress(Exception):
             data = self.plain()
             if self._codec.has_exact_calls is False:

@@ -114,6 +114,7 @@ class BlockingPool:
                     connections.pop().close()
 
     def _kept(self, url: str) -> _Connection | None:
+        """Take an idle connection that is still usable out of the pool, or return None. Unusable ones are closed."""
         while True:
             try:
                 connection = self._idle[url].pop()

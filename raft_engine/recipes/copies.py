@@ -17,13 +17,14 @@ def detached(value: Any, machine: object) -> Any:
         return value
     try:
         if hasattr(value, "mapping") and type(value).__name__ in ("dict_keys", "dict_values", "dict_items"):
+            # A view of a dict cannot be copied, so return the same view of a copy of the dict.
             copied = copy.deepcopy(dict(value.mapping))
             view = getattr(copied, type(value).__name__.removeprefix("dict_"))
             return view()
         return copy.deepcopy(value, {id(machine): machine})
-    except Exception:  # noqa: BLE001 (it is nested too deeply, or no data)
-        try:
+    except Exception:  # noqa: BLE001 (the value is nested too deeply, or refuses to be copied)
+        try:  # the encoding of snapshots copies values of any depth
             names = Names(type(machine))
             return next(Reader(names).read(encoded(value, names)))
-        except Exception:  # noqa: BLE001 (it is no data)
+        except Exception:  # noqa: BLE001 (the value is not data, but something like a lock)
             return value

@@ -50,8 +50,9 @@ CONNECT_S: Final = 2.0
 REPLY_S: Final = 0.5
 """How long to wait for a member's reply after the member's own time limit has passed."""
 LEADER_WATCH_S: Final = 0.5
-"""The longest poll that is moved to the leader. A longer wait goes on at the client's own member, which
-ends the poll as soon as a frozen leader is replaced. That also keeps idle waiters spread over the members.
+"""The longest time that a long poll waits at the leader. If nothing has changed by then, the next polls
+go to the current URL in the client's list. A follower ends a poll as soon as a frozen leader is replaced,
+which that leader could not do. It also keeps idle waiters spread over the members.
 """
 PLAIN_S: Final = 1.0
 """After a member has refused the exact form of a call, that member gets only the plain form for
@@ -63,7 +64,7 @@ ALONE_S: Final = 10.0
 """After a member or its proxy has refused a batch, calls to that member are not batched for this long."""
 BALANCED_REQUESTS: Final = 12
 """A single URL may be a load balancer. This many requests are likely to reach every member behind it."""
-_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
+_FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
     "not_yet_supported": NotYetSupported,
@@ -77,6 +78,7 @@ _CA_HINT: Final = "ca_file must name the cluster's CA"
 _CERTIFICATE_HINT: Final = "check that this is the management port, and that cert_file and key_file belong to this cluster"
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
 _BUSY: Final = frozenset({"overloaded", "too_many_connections", "request_timeout"})
+"""The codes with which a member says that it has not carried out a request, so that a retry is safe."""
 
 
 class _Problem(msgspec.Struct):
@@ -214,14 +216,20 @@ class Endpoints:
     """
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style, scale: float = 1) -> None:
-        """Prepare the requests. Until a request fails, `REPLY_S` is multiplied by `scale`."""
+        """Prepare the requests.
+
+        Args:
+            scale: A factor of at most 1 for `REPLY_S`, for a client with a short timeout. It does not
+                apply after a failure, until a member has answered again.
+        """
         self._scale = scale
         self.last_failure = ""
-        """Which member last failed to give a result, and how, without any claim about the outcome."""
+        """Which member failed last and how, for error messages. It is empty after a success."""
         self._urls = urls
         self._access = access
         self._style = style
         self._at = 0
+        """The position of the current URL, which gets the requests that do not go to the leader."""
         self._leader = LeaderSearch(urls)
         self._is_idle = False
         """Whether the last long poll ended without a change."""
@@ -233,7 +241,9 @@ class Endpoints:
         cannot cure, or None if the URL was unreachable.
         """
         self._plain_until: dict[tuple[str, str], float] = {}
+        """Until when a URL and path get calls only in the plain form."""
         self._alone_until: dict[str, float] = {}
+        """Until when a URL gets no batches."""
         self._batches: Batches[Mapping[str, Any], Response | None] = Batches(style, (NoResponseError,))
 
     def __len__(self) -> int:
@@ -273,8 +283,9 @@ class Endpoints:
                 form.
             stay_until: Until this moment on `time.monotonic`, the same member is asked again while
                 it reports that the query is running.
-            to_leader: Whether to prefer the leader. A slow query there would hold up the commands of
-                all clients, and one attempt at a frozen leader would outlast a short lease.
+            to_leader: Whether to prefer the leader. Pass False for a query that may be slow, which
+                would hold up all commands there. Also pass False for a renewal, because a short
+                lease could expire during one attempt at a frozen leader.
 
         Raises:
             ForwardToLeader, Overloaded: The request was not carried out. Try again.
@@ -292,6 +303,7 @@ class Endpoints:
         self._failed.pop(url, None)
         limit_s = max(limit_s, 0.05)
         try:
+            # Try the exact form first. A member that needs the plain form refuses it as malformed.
             response = None
             if plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0):
                 exact = body | {"version": PLAIN_VERSION + 1}
@@ -305,13 +317,13 @@ class Endpoints:
                 plain_body = body if plain is None else body | {"data": plain()}
                 response = await self._send(link, url, path, plain_body, limit_s, watch_s)
             reply = self._reply(url, response)
-        except (*_ANSWERS.values(),):
+        except (*_FINAL_ANSWERS.values(),):
             self._failed = {}
             raise
         except RaftError as error:
             self._leave(link, url, at, error)
             self._raise_if_refused()
-            if isinstance(error, _LASTING):
+            if isinstance(error, _LASTING):  # another member may accept this client, so let the caller retry
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
         self._failed = {}
@@ -377,9 +389,12 @@ class Endpoints:
             if watch_s or len(body["data"]) > BATCHED_BYTES_MAX or time.monotonic() < self._alone_until.get(url, 0):
                 return await request(path, body)
             destination = link, loop, url, path, limit_s
-            return await self._batches.exchange(destination, body, request_all) or await request(path, body)
+            response = await self._batches.exchange(destination, body, request_all)
+            if response is None:  # the batch was refused
+                response = await request(path, body)
         except (NoResponseError, SenderInterruptedError) as error:
             raise self._unanswered(link, url, error) from error
+        return response
 
     def _unanswered(self, link: _Link, url: str, error: Exception) -> RaftError:
         """Note that a request got no response, and return the error that says whether it may have been carried out."""
@@ -397,6 +412,7 @@ class Endpoints:
         return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
 
     def _reply(self, url: str, response: Response) -> Reply:
+        """Return the result in a response. If there is none, set `last_failure` and raise the matching error."""
         if response.status == 200 and response.node is not None:
             with contextlib.suppress(msgspec.MsgspecError):
                 reply = _decode_reply(response.content)
@@ -447,8 +463,8 @@ def _error(url: str, response: Response) -> RaftError:
     problem = _problem(response)
     status = response.status
     code = problem.code
-    if code in _ANSWERS:
-        return _ANSWERS[code](problem.detail)
+    if code in _FINAL_ANSWERS:
+        return _FINAL_ANSWERS[code](problem.detail)
     detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, but the reply is not from a member"
     if code in _NOT_DONE:
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))

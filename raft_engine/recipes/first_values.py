@@ -1,4 +1,9 @@
-"""Settles the first value of each attribute in the log, with the announcement of a member's program."""
+"""Records a member's program, and settles the first values of its attributes.
+
+The *first value* of an attribute is its value in a new object. Two versions of a class may disagree on
+it. So the announcement of a program carries the first values, and all nodes adopt those of the first
+announcement that names an attribute. The attribute is then *settled*.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +89,9 @@ def record(state: State, announcement: Announcement) -> None:
         announcement.node, announcement.program, code, announcement.members, unsettled
     )
     state.versions[CLUSTER] = max(state.version, version)
-    values, foreign = read_values(state, [data], state.programs, None)
+
+    # Adopt the announced first values, except for attributes that were settled or changed before.
+    values, foreign = read_values(state, [data], state.programs, renames=None)
     state.foreign = {name: kept for name, kept in foreign.items() if name not in settled} | state.foreign
     values = {name: value for name, value in values.items() if name not in settled and state.tracker.is_untouched(name)}
     if any(encoded(value, state.names) != state.tracker.first[name] for name, value in values.items()):

@@ -1,6 +1,6 @@
-"""Finds the leader among the URLs of a client, which saves each call the way through a follower.
+"""Finds the leader among the URLs of a client, so that calls need not pass through a follower.
 
-Every member accepts every call, so no call waits for the search, or is used to try a URL. A
+Every member accepts every call, so the search runs in the background and never delays a call. A
 short-lived thread asks each URL, and calls move only to a URL that has just answered as the leader.
 An asyncio client uses threads too, because its event loop may end at any time.
 """
@@ -38,8 +38,11 @@ class LeaderSearch:
         self._excluded: set[str] = set()
         """The URLs at which a follower has answered, or a call has timed out, under this leader."""
         self._leader: str | None = None
+        """The id of the leader, as the latest reply has named it."""
         self._detours = 0
-        self._pause_s = self._next_at = 0.0
+        """The number of calls that followers have answered since the last search."""
+        self._pause_s = 0.0
+        self._next_at = 0.0
 
     def notice(self, url: str, response: Response, ask: Callable[[str], Response]) -> None:
         """Learn from the reply to a call, and start a search if one is due.
@@ -47,7 +50,7 @@ class LeaderSearch:
         Args:
             ask: Requests a URL's status on a new connection, with the credentials of the calls.
         """
-        if response.leader in {"0", None}:
+        if response.leader in {"0", None}:  # the member knows no leader
             return
         if response.leader != self._leader:
             self._leader = response.leader
@@ -55,7 +58,9 @@ class LeaderSearch:
             self._pause_s = PAUSE_S
             self._next_at = 0
             self.url = url if url == self.url else None  # the former leader may be frozen
-        if response.leader == response.node or self.url not in {url, None}:  # or the call avoided the leader
+        if response.leader == response.node:
+            return
+        if self.url not in {url, None}:  # the leader's URL is known, and this call has avoided it on purpose
             return
         self._excluded.add(url)
         self._detours += 1
@@ -79,8 +84,10 @@ class LeaderSearch:
                 self._excluded.add(url)
 
     def _try(self, url: str, ask: Callable[[str], Response]) -> None:
+        """Make a URL the leader's if it answers as the leader `CONFIRMATIONS` times in a row."""
         with contextlib.suppress(NoResponseError):
             for _ in range(CONFIRMATIONS):
+                # The leader may change during the request. An exclusion belongs to the leader from before it.
                 leader = self._leader
                 excluded = self._excluded
                 response = ask(url)

@@ -64,6 +64,7 @@ def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitabl
 
 
 def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
+    """Run the work in the calling thread, for each term that the engine's thread reports."""
     terms: SimpleQueue[int | None] = SimpleQueue()
     """The terms in which this node leads. None means that the engine has stopped."""
 
@@ -77,10 +78,10 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
         return engine.on_leader_change(lambda term: terms.put(int(term)), _nothing), asyncio.create_task(watch_end(engine))
 
     async def end(_engine: ServiceRaft) -> None:
-        over.cancel()
+        ending.cancel()
         await watch.close()
 
-    watch, over = raft.run(begin)
+    watch, ending = raft.run(begin)
     try:
         while (term := terms.get()) is not None:
             if raft.leads(term):
@@ -89,7 +90,7 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
                     work(term)
                 finally:
                     raft.working_for.reset(before)
-        over.result()
+        ending.result()  # raises if the engine has failed
     finally:
         with contextlib.suppress(Fatal):  # the engine was already shut down
             raft.run(end)
@@ -106,20 +107,20 @@ async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -
                 failed.set_exception(error)
 
     watch = raft.on_leader_change(start, _nothing)
-    over = asyncio.ensure_future(_wait_for_end(raft))
+    ending = asyncio.ensure_future(_wait_for_end(raft))
     try:
-        await asyncio.wait((failed, over), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((failed, ending), return_when=asyncio.FIRST_COMPLETED)
         if failed.done():
             failed.result()
-        over.result()
+        ending.result()
     finally:
-        over.cancel()
+        ending.cancel()
         failed.cancel()
         await watch.close()
 
 
 async def _wait_for_end(raft: Raft) -> None:
-    """Wait like `wait_closed`, but beyond the failures after which the node returns, and may lead again."""
+    """Wait like `wait_closed`, but keep waiting after a failure from which the node recovers, because it may lead again."""
     await raft.wait_over()
     while isinstance(raft, ServiceRaft) and not raft.is_closed:
         await raft.wait_change(raft.version, 1)

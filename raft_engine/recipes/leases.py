@@ -57,7 +57,8 @@ class Recorded(msgspec.Struct):
     Attributes:
         noted: The index of the latest note.
         ages: The age of each lease in milliseconds, by `changed`.
-        waiters: For each lock, `changed` of the lease that the waiters of one process share.
+        waiters: The leases on the places in each lock's queue. The outer key is the name of the lock,
+            the inner key is `process/ttl_ms`, and the value is `changed`.
     """
 
     noted: int = 0
@@ -85,8 +86,12 @@ class Leases:
         self._born = {}
         self._count_from_now()
 
+    def start(self, changed: int) -> None:
+        """Start to count the age of a lease, unless the count is already running."""
+        self._born.setdefault(changed, self.now())
+
     def age_ms(self, changed: int) -> int:
-        """Return a lower bound of a lease's age. The first call for a new lease starts the count."""
+        """Return a lower bound of a lease's age. An unknown lease, such as one from a snapshot, starts now."""
         now = self.now()
         return int((now - self._born.setdefault(changed, now)) * 1000)
 
@@ -115,11 +120,13 @@ class Leases:
     def apply(self, note: TimeNote, index: int, leases: Iterable[Lease]) -> None:
         """Record the ages of `leases` after the note at `index`."""
         old = self.recorded.ages
+        # `passed_ms` counts from the note `since`. If another note came in between, it would count time twice.
         passed_ms = note.passed_ms if note.since == self.recorded.noted else 0
-        known = sorted({changed for changed, _ in leases if changed in old or changed in note.ages})
+        with_age = sorted({changed for changed, _ in leases if changed in old or changed in note.ages})
         self.recorded.noted = index
         self.recorded.ages = {
-            changed: max(old[changed] + passed_ms if changed in old else 0, note.ages.get(changed, 0)) for changed in known
+            changed: max(old[changed] + passed_ms if changed in old else 0, note.ages.get(changed, 0))
+            for changed in with_age
         }
         self._count_from_now()
 

@@ -53,8 +53,11 @@ async def withdraw(use: Use) -> None:
 
 
 async def _withdraw_despite_cancellation(use: Use) -> None:
-    """`asyncio.run` ends by cancelling all tasks, and waits only for those. So the caller's task
-    repeats a cancelled release, and delays its own cancellation.
+    """Wait up to `GRACE_S` for a release, even if this task or the release is cancelled.
+
+    When `asyncio.run` ends, it cancels all tasks, and does not wait for tasks that start afterwards. So
+    the caller's task stays alive: it starts a cancelled release again, and raises its own cancellation
+    only at the end.
     """
     until = AWAITED.now() + waiting.GRACE_S
     cancellation = None
@@ -73,6 +76,7 @@ async def _withdraw_despite_cancellation(use: Use) -> None:
 async def before_shutdown(handle: object) -> None:
     """Withdraw the waiters of a member, and finish its releases, while its engine can still write."""
     own = [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
+    # `dismiss` ends the wait of a caller that has no lock yet. The uses that remain are working holders.
     ended = [use for use in own if use.dismiss() or use.is_over]
     for use in {*own} - {*ended}:
         logger.warning("the lock %r stays taken until it expires (hint: end its holder before shutdown())", use.name)

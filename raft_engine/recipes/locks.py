@@ -5,26 +5,32 @@ renewed it for `ttl_s`. The holder counts that time from when it sent its reques
 from when it applied the request. So the lock expires for the holder first, and the clocks need not
 agree.
 
-The waiters of one process share a lease on their places in the queue, which the first waiter
-renews. So the waiters of dead processes all disappear after one `ttl_s`, not one after the other.
+The cluster keeps a *queue* of the waiters for each lock. Within one process, the waiters also form a
+*line* (waiting.py), and only the first in the line watches the cluster. The waiters of a line share one
+lease on their places in the queue, which that first waiter renews. So the waiters of dead processes all
+disappear after one `ttl_s`, not one after the other.
 
-**Hand-over.** A release makes the next waiter the holder, with the lease of its place. The waiter
-reads this grant in its watch, and writes nothing. It counts the lease from a moment at which no node
-can have applied the lease's entry, so the lock again expires for the holder first. It knows two:
+**Hand-over.** A release makes the next waiter the holder, and the lease on its place becomes the lease
+on the lock. The waiter learns of this *grant* from its watch, and writes nothing. The lock must again
+expire for the holder first. So the waiter counts the lease from a moment at which no node can have
+applied the lease's entry yet. It knows two such moments, and uses the later one:
 
-1. When it first sent the request that was answered with "you wait". That entry renewed the lease
-   before the grant. An answer from the session belongs to an attempt that was sent no earlier.
-2. When a waiter of its line sent a read that did not see the lease yet (`Line.mark`).
+1. The moment at which it first sent the request that put it into the queue. That request renewed the
+   lease, so the granted lease is no older. This also holds if the request was retried.
+2. The moment at which a waiter of its line sent a read that did not see the lease yet (`Line.mark`).
 
-- The time of a renewal of the places is never used. A renewal that failed, or was applied after the
-  grant, leaves the grant with the index of an older lease.
+These rules keep the hand-over safe:
+
+- The waiter never counts from a later renewal of the places. That renewal may have failed, or may have
+  been applied after the grant, and the granted lease would then be an older one.
 - Each request of a watch begins with a linearizable read. So a follower that lags can deliver a
   grant late, but cannot show a state from before the request.
 - Both moments are on the waiter's clock. A new leader knows only lower bounds of ages (leases.py),
-  and neither `now_ms` nor `reset_time` has a part in them.
-- A grant is used only while its lease is fresh, because a caller that blocks its renewals relies on
-  about a whole `ttl_s`. Otherwise the waiter asks for the lock, which starts a new lease or puts it
-  back into the queue. That covers a paused waiter, and a grant that expired before it was read.
+  and neither `now_ms` nor `reset_time` affects an age.
+- A grant is used only if its lease is *fresh*, which means that it has just begun. A holder that blocks
+  its own renewals needs nearly the whole `ttl_s`. If the lease is older, the waiter asks for the lock
+  again, which starts a new lease or puts the waiter back into the queue. That covers a paused waiter,
+  and a grant that expired before it was read.
 - A cancelled waiter never believes that it holds the lock, and its release passes the grant on.
 
 A holder that was suspended may not know that its lock has expired. `token` grows with each holder,
@@ -66,8 +72,9 @@ FRESH_MAX_S = 0.5
 LATE_GRANTS_MAX: Final = 3
 """`acquire` gives up when the lock has expired this many times before the grant arrived."""
 _ABANDONED: Final[deque[str]] = deque(maxlen=4096)
-"""The latest owners whose release has failed. The other waiters of their process keep their places
-alive, so the lock still comes to them. The first waiter then repeats the release.
+"""The latest owners that failed to leave a lock or its queue. Such an owner keeps its place, because
+the other waiters of its process renew the shared lease. When the lock is passed to it, the first waiter
+in the line finds it here, and repeats the release.
 """
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
@@ -84,7 +91,7 @@ class LockBusy(RaftError):
 
 
 class Holder:
-    """One use of a lock, in either style of calls."""
+    """One use of a lock, from the first request to the release, with or without asyncio."""
 
     def __init__(self, shared: SharedState, name: str, ttl_ms: int) -> None:
         self.owner = f"{_PROCESS.get()}.{secrets.token_hex(8)}{READS_GRANTS}"
@@ -96,7 +103,9 @@ class Holder:
         self.client: Watcher = shared.raft_client
         self.thread = threading.current_thread()
         self._decision = threading.Lock()
-        """Taken once: either to give the lock to the caller, or to dismiss the caller."""
+        """Decides a race between `acquire`, which gives the lock to the caller, and `dismiss`, which
+        a shutdown calls from another thread. The first to take this mutex wins. It is never released.
+        """
         self._shared = shared
         self._style = self.client.style
         self.name = name
@@ -133,13 +142,14 @@ class Holder:
             self.leave_later()
             return False
         except BaseException as error:
-            if self.is_over:
+            if self.is_over:  # no request was carried out, so there is nothing to leave
                 UNRELEASED.discard(self)
             elif isinstance(error, Refused):
                 self.leave_later()
             else:
                 await withdraw(self)
             raise
+        # The deadline has passed, or a shutdown has dismissed the caller.
         await self.release()
         if self._is_dismissed:
             await self._until_stopped(deadline)
@@ -160,7 +170,8 @@ class Holder:
             await watch.next(deadline)
 
     async def _acquire(self, place: Place, deadline: float) -> bool:
-        expired: int | None = 0
+        """Ask for the lock and wait in its queue, in turns. Return False at the deadline, or after `dismiss`."""
+        expired: int | None = 0  # the latest result of `_until_turn`; None means that the deadline has passed
         has_asked = False
         late_grants = 0
         while expired is not None and not self._is_dismissed:
@@ -186,7 +197,7 @@ class Holder:
             self._hold(token, lease_from)
             if self.is_held:
                 return True
-            late_grants += 1
+            late_grants += 1  # the lease ran out before the answer arrived
             if late_grants == LATE_GRANTS_MAX:
                 raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
         return False
@@ -196,11 +207,13 @@ class Holder:
         self.held_until = lease_from + self._ttl_ms / 1000
 
     async def _ask(self, expired: int) -> int:
-        """Take the lock or join its queue, with the newest command that all members have. Return
-        the token, or 0.
+        """Take the lock or join its queue, with the newest command that all members have.
 
-        An expired holder is replaced by an entry of its own. Otherwise the next holder's lease and
-        that of this caller's place could have the same index, and one could expire for the other.
+        Args:
+            expired: The index of the holder's lease if that has expired, else 0.
+
+        Returns:
+            The fencing token, or 0 if this caller has to wait.
         """
         shared = self._shared
         client = self._shared.raft_client
@@ -208,6 +221,8 @@ class Holder:
         if self._has_lease:
             try:
                 if expired:
+                    # Replace the holder in an entry of its own. A lease is identified by its index,
+                    # so one entry must not start both the next holder's lease and that of this place.
                     await self._style.result(shared.lock_queue(*arguments))
                 return int(await self._style.result(shared._lock_wait(self.name, self.owner, self._ttl_ms, 0)))
             except NotYetSupported:
@@ -218,10 +233,19 @@ class Holder:
         return state.token if state.owner == self.owner else 0
 
     async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> int | None:
-        """Wait for the lock, or for a reason to ask again. Return `Turn.expired`, or None if the
-        deadline has passed.
+        """Wait in the queue until the lock is granted, or until there is a reason to ask again.
+
+        The first waiter in the line watches the lock and renews the places. Any other waiter sleeps
+        until it is woken, and then reads the lock once. After a usable grant, `is_held` is true.
+
+        Args:
+            queued_at: When the request that joined the queue was sent, on the clock of `now`.
+
+        Returns:
+            None if the deadline has passed. Otherwise the argument `expired` for the next `_ask`.
         """
-        if not (place.is_first or await place.signal.wait(deadline - time.monotonic()) or place.is_first):
+        is_awake = place.is_first or await place.signal.wait(deadline - time.monotonic())
+        if not (is_awake or place.is_first):  # it may have become the first just at the deadline
             return None
         watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
@@ -239,7 +263,7 @@ class Holder:
             except Refused:
                 if time.monotonic() >= deadline:
                     raise
-                turn = ""
+                turn = ""  # go on as if another process held the lock
             if isinstance(turn, tuple):  # a `Grant`
                 await self._accept(turn, place, queued_at, read_at)
                 return 0
@@ -259,17 +283,24 @@ class Holder:
                 await self._style.result(self._shared.lock_release(self.name, holder))
 
     async def _accept(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
-        """Hold the lock if its lease is fresh. If not, and the lock passes quickly, give the rest of
-        the line a fresh lease.
+        """Hold the granted lock if its lease is fresh.
+
+        If the lease is too old, the caller asks for the lock again. In case this grant came quickly, the
+        next ones probably will too. So the shared lease is renewed, and the next waiters in the line
+        can use their grants.
+
+        Args:
+            queued_at: When the request that joined the queue was sent.
+            read_at: When the read that returned the grant was sent.
         """
-        token, changed, newest = grant
-        marked, marked_at = place.line.mark
-        lease_from = max(queued_at, marked_at) if changed > marked else queued_at
+        token, changed, newest_index = grant
+        marked_index, marked_at = place.line.mark
+        lease_from = max(queued_at, marked_at) if changed > marked_index else queued_at
         fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S) if self._has_lease else 0
         if self.now() - lease_from < fresh_s:
             self._hold(token, lease_from)
         elif self.now() - read_at < fresh_s / 2 and (last := place.last_name()) != self.owner:
-            place.line.mark = newest, read_at
+            place.line.mark = newest_index, read_at
             await self._stay(str(last))
 
     async def _stay(self, waiter: str) -> None:
@@ -294,7 +325,7 @@ class Holder:
                 break
             self.held_until = asked_at + ttl_s
         else:
-            return
+            return  # the lock was released, and not lost
         if self.was_replaced or not self.is_over:  # otherwise the caller is already releasing the lock
             self.leave_later()  # the last renewal may have taken the lock again, if it was free
 
@@ -315,7 +346,11 @@ class Holder:
             raise
 
     async def leave(self) -> bool:
-        """Release the lock, or stop waiting for it. Return False if the lock was lost before it expired."""
+        """Release the lock, or stop waiting for it.
+
+        Returns:
+            False if the cluster had taken the lock away while this holder still relied on it.
+        """
         self.is_over = True
         try:
             was_held = await self._style.result(self._shared.lock_release(self.name, self.owner))
@@ -385,8 +420,11 @@ class SharedLock(Recipe[Owner_co]):
         self._ttl_ms = ttl_in_ms(ttl_s)
         self._wait_s = wait_s
         self._topic = object()
-        """Names the line of this object's users. Unlike `self`, it lets a forgotten lock be collected."""
+        """The key of the line in which the tasks or threads that share this object take turns. With
+        `self` as the key, the line would keep a forgotten lock from being garbage-collected.
+        """
         self._use: Place
+        """The holder's place at the front of that line, which it leaves at the release."""
         self._released: Signal
         self._interruption: _Interruption | None = None
         self._is_entered = False
@@ -466,6 +504,12 @@ class SharedLock(Recipe[Owner_co]):
         return True
 
     async def _release(self, leaving_with: type[BaseException] | None, *, is_block: bool = True) -> None:
+        """Release the lock, and raise `LockLost` if it was lost and the caller has to be told.
+
+        Args:
+            leaving_with: The type of the exception with which the `with` block ends, if any.
+            is_block: False for a call of `release`.
+        """
         holder = self._holder
         if holder is None or not self._is_entered:
             raise RuntimeError(f"the lock {self.name!r} is not taken by this object")
@@ -473,7 +517,7 @@ class SharedLock(Recipe[Owner_co]):
         if holder.is_inherited or (holder.is_over and sys.is_finalizing()):
             return
         with self._use:
-            was_held = is_own = holder.is_held
+            was_held = was_held_to_the_end = holder.is_held
             was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
             self._released.set()
@@ -482,10 +526,11 @@ class SharedLock(Recipe[Owner_co]):
             elif leaving_with in _INTERRUPTS:
                 await withdraw(holder)
             else:
-                is_own = await holder.release()
-        if is_own:
+                was_held_to_the_end = await holder.release()
+        if was_held_to_the_end:
             return
-        is_silent = is_block and self._shared.raft_codec.has_exact_calls is False  # as before 0.4.0
+        # Before 0.4.0, the end of a block did not report a lost lock. A cluster with plain calls keeps that behaviour.
+        is_silent = is_block and self._shared.raft_codec.has_exact_calls is False
         must_tell = leaving_with is None and not is_silent
         was_cancelled_by_loss = was_interrupted and leaving_with is asyncio.CancelledError
         if not (must_tell or was_cancelled_by_loss):

@@ -85,7 +85,12 @@ async def _finished(request: Request, outcome: Reply | Failure) -> Any:
 
 
 class _Query:
-    """An encoded query, and what its envelope says about how to run it.
+    """An encoded query, and how to run it.
+
+    Attributes:
+        is_timed: Whether the result can change without an entry, because a lease expires.
+        has_ticket: Whether the client has marked the query, so that it can wait for a slow run (slow_queries.py).
+        may_take_long: Whether the query runs the application's code, or is large.
 
     Raises:
         Rejected: The data is not a call.
@@ -101,7 +106,11 @@ class _Query:
 
 
 def _off_the_loop(machine: Machine, function: Callable[[Any], T]) -> InThread[T]:
-    """Move a read to a thread, except with plain calls, whose reads may use objects of the loop's thread."""
+    """Mark a read to run in a thread.
+
+    In a cluster that keeps plain calls, the read stays on the event loop as in 0.3.0, because the
+    application may rely on that thread.
+    """
     return InThread(function, unless=lambda: machine.raft_codec.state.keeps_plain_calls)
 
 
@@ -122,12 +131,15 @@ async def _watch(
     machine: Machine, raft: ServiceRaft, query: _Query, unless: bytes | None, wait_s: float, timeout_s: float = 10
 ) -> Reply:
     """Run a query. While its result is `unless`, hold the reply back for up to `wait_s`."""
-    if unless is None or wait_s <= 0 or query.is_timed:
+    if unless is None or wait_s <= 0:
+        return as_reply(await _outcome(machine, raft, query, timeout_s))
+    if query.is_timed:
         reply = as_reply(await _outcome(machine, raft, query, timeout_s))
-        queries = raft.queries
-        if unless is None or wait_s <= 0 or reply.value != unless:
+        if reply.value != unless:
             return reply
-    else:  # the result may be known, or the query may have to pause
+        queries = raft.queries
+    else:
+        # Leave even the first run to the watch. It may know the result already, and it limits the load.
         await raft.forwarder.until_readable(timeout_s)
         queries = raft.value_queries
     may_take_long = query.may_take_long and not machine.raft_codec.state.keeps_plain_calls
@@ -187,8 +199,10 @@ class MemberClient:
             return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, once.WITHIN_S)
 
     def _plain(self, request: Request) -> bytes:
-        """Return the call in the plain form. That form may alter the arguments only if a member is
-        known to need it.
+        """Return the call in the plain form, which may change the types of the arguments.
+
+        That is accepted if an older member is known to need the plain form. Until every member has
+        reported its version, it is accepted only for arguments that come through unchanged.
         """
         data = request.plain()
         machine = self._machine
@@ -210,7 +224,10 @@ class MemberClient:
         return self.handle.run(read)
 
     def read(self, function: Callable[[Any], Any]) -> Any:
-        return self.handle.read(_off_the_loop(self._machine, lambda it: detached(it.raft_reading(function), it)))
+        def read_copy(machine: Any) -> Any:
+            return detached(machine.raft_reading(function), machine)
+
+        return self.handle.read(_off_the_loop(self._machine, read_copy))
 
 
 class RemoteCalls:
@@ -240,6 +257,7 @@ class RemoteCalls:
             return self._for_client(await _watch(self._machine, self._raft, query, unless, watch_s, timeout_s))
 
     async def short_queries(self, queries: list[bytes], timeout_s: float) -> list[Reply] | None:
+        """Run a batch of queries after one read. Return None if any is refused or may take long, so that each runs alone."""
         machine = self._machine
         members = members_of(self._raft)
 
@@ -252,7 +270,10 @@ class RemoteCalls:
         return None
 
     def _for_client(self, reply: Reply) -> Reply:
-        """Omit the module of an error with plain calls, whose callers expect `RuntimeError` for foreign types."""
+        """Omit the module of an error if the cluster keeps plain calls.
+
+        The client then raises `RuntimeError` for an exception class from another module, as 0.3.0 did.
+        """
         state = self._machine.raft_codec.state
         return msgspec.structs.replace(reply, origin="") if reply.origin and state.keeps_plain_calls else reply
 

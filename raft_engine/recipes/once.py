@@ -27,7 +27,7 @@ WITHIN_S: Final = 10.0
 class SessionWriter:
     """The session of a member or a client. It is opened when needed, and again when it has expired."""
 
-    def __init__(self, style: Style, cause: Callable[[], str] = str) -> None:
+    def __init__(self, style: Style, cause: Callable[[], str] = lambda: "") -> None:
         """Create the writer without opening a session.
 
         Args:
@@ -66,6 +66,7 @@ class SessionWriter:
                     self._session = None
 
     async def _opened(self, open_session: Callable[[float], Awaitable[Session]], deadline: float) -> Session:
+        """Open the session. Concurrent callers take turns, so only the first one opens it."""
         with Place(self, self._style) as place:
             await place.until_first(math.inf)  # no timeout is needed, because the callers in front have earlier deadlines
             left_s = deadline - self._style.now()

@@ -11,8 +11,12 @@ programs. The check uses a neutral form of the call, in which every object of th
 `Foreign`. That form needs none of the other version's code, and nothing is built from a client's
 bytes before the check.
 
-A class whose name has disappeared counts as renamed if a new class appears in the same annotations,
-and resembles the old class more than any other new class does.
+**Renamed classes.** A *place* is something with an annotation: an attribute (`goods`), a parameter
+(`add.count`) or a result (`add.return`). An annotation *leads to* the classes that it names, and to the
+classes in their fields. A class whose name has disappeared counts as renamed if a new class has one of
+its places, and resembles it more than any other new class does. That class is its *successor*.
+
+The structs in this file are stored in the log and hashed into ids, so their fields must not change.
 """
 
 from __future__ import annotations
@@ -86,12 +90,12 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     Attributes:
         attributes: The annotated attributes, and any others that commands use.
         changes: For each command of the application, the attributes that it may change.
-        held: The other attributes of a new object, which commands may reach through any function.
-            None before version 5.
+        held: The attributes that a new object has besides `attributes`. They are listed because a
+            command may use them through a helper function. None before version 5.
         unstorable: The attributes of a new object that cannot be stored. Like `held`, they may differ
             between the processes of one version.
-        indirect: Pairs of a command and an attribute that it changes only in a function
-            to which it passes `self`. They are not in `changes`, which must equal that of 0.4.0.
+        indirect: Pairs of a command and an attribute that it changes only in a helper function, to
+            which it passes `self`. 0.4.0 does not find these, and `changes` must be equal in all releases.
     """
 
     commands: dict[str, Signature]
@@ -145,6 +149,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         Args:
             old_names: The classes of the program that has `old`.
         """
+        # The best match differs in the fewest fields or members, and then in the fewest base classes.
         distances = {
             name: (len(own.contents ^ old.contents), abs(len(own.bases) - len(old.bases)))
             for name, own in self.classes.items()
@@ -235,7 +240,12 @@ def describe(
 
 
 def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules: Collection[str]) -> dict[type, list[str]]:
-    """Return `Record.places` of each class. `annotations` are by place, and `modules` are those of the application."""
+    """Return the places whose annotations lead to each class.
+
+    Args:
+        annotations: The annotation of each place.
+        modules: The modules of the application. Their classes without a place get `_UNNAMED`.
+    """
     places: dict[type, list[str]] = {cls: [] for cls in classes}
     mentioned = functools.cache(mentioned_by)
     for place, annotation in sorted(annotations.items()):
@@ -245,9 +255,9 @@ def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules:
             if cls in places and place not in places[cls]:
                 places[cls].append(place)
                 todo += mentioned(cls)
-    for cls, found in places.items():
-        if not found and is_record(cls) and cls.__module__ in modules:
-            found.append(_UNNAMED)
+    for cls, own_places in places.items():
+        if not own_places and is_record(cls) and cls.__module__ in modules:
+            own_places.append(_UNNAMED)
     return places
 
 
@@ -318,28 +328,28 @@ class Check:
             return f"{name} does not take {', '.join(sorted(unknown))}"
         if missing := [required for required in signature.required if required not in arguments]:
             return f"{name} requires {', '.join(missing)}"
-        for found in objects:
-            if problem := self._problem_of_object(found):
+        for foreign in objects:
+            if problem := self._problem_of_object(foreign):
                 return problem
         wrong = [parameter for parameter, value in arguments.items() if not self._fits(value, signature.types[parameter])]
         return f"the argument {wrong[0]} of {name} does not take this value" if wrong else ""
 
-    def _record(self, found: Foreign) -> Record | None:
+    def _record(self, foreign: Foreign) -> Record | None:
         """Return the program's description of an object's class, or None if no annotation leads to that class."""
-        if not (isinstance(found.shape, Shape) and found.shape.name):
+        if not (isinstance(foreign.shape, Shape) and foreign.shape.name):
             return None
-        name = self._own_name(found.shape.name)
+        name = self._own_name(foreign.shape.name)
         record = self._program.classes[name] if name else None
         return None if record is None or record.places == [_UNNAMED] else record
 
-    def _problem_of_object(self, found: Foreign) -> str:
-        shape = found.shape
-        record = self._record(found)
+    def _problem_of_object(self, foreign: Foreign) -> str:
+        shape = foreign.shape
+        record = self._record(foreign)
         if isinstance(shape, str):
             return f"no annotation names {shape}"
         if record is None or record.kind != _kind_name(shape.kind):
             return f"no annotation names {shape.name or shape.kind.name}"
-        parts = found.parts[len(shape.fields) :]
+        parts = foreign.parts[len(shape.fields) :]  # the values of the fields come first, then the contents
         if shape.kind is ENUM:
             member = parts[-1]
             is_known_flags = record.flags and type(member) is int and not member & ~int(record.flags, 16)
@@ -351,7 +361,7 @@ class Check:
                 return ""
             return f"{shape.name} does not take {len(parts)} fields"
         types = record.fields.types
-        for name, mark, value in zip(shape.fields, shape.marks, found.parts[: len(shape.fields)], strict=True):
+        for name, mark, value in zip(shape.fields, shape.marks, foreign.parts[: len(shape.fields)], strict=True):
             if name not in types and mark == NEEDED:
                 return f"{shape.name} has no field {name}"
             if name in types and mark != DEFAULT and not self._fits(value, types[name]):
@@ -360,6 +370,7 @@ class Check:
         return f"{shape.name} requires {', '.join(missing)}" if missing else ""
 
     def _fits(self, value: Any, wanted: Type) -> bool:
+        """Return whether a value fits an annotation. `wanted[0]` is a class name or a sign, and the rest are its arguments."""
         if wanted is None:
             return True
         head = wanted[0]
@@ -374,7 +385,8 @@ class Check:
         if head not in (cls.__name__, _COLLECTION):
             return False
         if cls in MAPPINGS:
-            return all(map(self._all_fit, (value, value.values()), wanted[1:]))
+            keys_and_values = (value, value.values())
+            return all(map(self._all_fit, keys_and_values, wanted[1:]))
         has_fixed_length = cls is tuple and head != _COLLECTION and len(wanted) > 1 and wanted[-1] != "..."
         if has_fixed_length:
             return len(value) == len(wanted) - 1 and all(map(self._fits, value, wanted[1:]))
@@ -383,8 +395,10 @@ class Check:
         return head != _COLLECTION or cls in (str, bytes, bytearray, range)
 
     def _all_fit(self, items: Collection[Any], wanted: Type) -> bool:
-        if wanted is None or (len(wanted) == 1 and {cls.__name__ for cls in {*map(type, items)}} == {wanted[0]}):
+        if wanted is None:
             return True
+        if len(wanted) == 1 and {cls.__name__ for cls in {*map(type, items)}} == {wanted[0]}:
+            return True  # the fast path: all items have exactly the wanted class
         return all(self._fits(item, wanted) for item in items)
 
 
@@ -401,8 +415,8 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         of_members: The id of each member's program.
         attributes: The attributes whose first value is settled.
         code: The hash of each member's source text, if it is known.
-        expected: The program of `prepare_deploy`, which counts like that of a member until the
-            members' programs change.
+        expected: The program that was given to `prepare_deploy`. Calls must fit it as if a member
+            ran it. It is dropped when the members' programs change.
     """
 
     encoded: dict[str, bytes] = {}
@@ -425,7 +439,7 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
             encoded=self.encoded | {_id_of(program): program},
             of_members=of_members,
             attributes=tuple(sorted({*self.attributes, *settled})),
-            code={member: known for member, known in codes.items() if known and member in of_members},
+            code={member: digest for member, digest in codes.items() if digest and member in of_members},
             expected=self.expected if has_same_programs else None,
         )
 
@@ -461,7 +475,8 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
             aliases = [other for other in target.classes if other in source.classes and source.classes[other] == record]
             if aliases:
                 return aliases[0]
-            found = target.successor(record, source.classes)
-            if found and source.successor(target.classes[found], target.classes) == name:
-                return found
+            # A rename counts only if each of the two classes is the best match of the other.
+            successor = target.successor(record, source.classes)
+            if successor and source.successor(target.classes[successor], target.classes) == name:
+                return successor
         return None

@@ -127,19 +127,23 @@ class SharedQueue(Recipe[Owner_co]):
         return self._shared.raft_client.style
 
     async def _next(self, get: Callable[[int, int], Awaitable[Any]], deadline: float, *, with_claims: bool) -> Any:
-        """Return the first result of `get` that is not None. `get` writes an entry, so it is called
-        only when the queue seems to have an item.
+        """Return the first result of `get` that is not None, or None at the deadline.
+
+        `get` writes an entry, so it is called only after the query `_queue_next` has found something
+        to get. The result of that query is the arguments for `get`.
         """
         watch = self._shared.raft_watch_queue(self.name, with_claims=with_claims)
-        while (ready := await watch.now()) is not None:
-            if (found := await get(*ready)) is not None:
-                return found
+        # Try without waiting. `get` returns None if another caller was faster.
+        while (arguments := await watch.now()) is not None:
+            if (item := await get(*arguments)) is not None:
+                return item
+        # Wait in this process's line, in which only the first caller watches the queue.
         style = self._shared.raft_client.style
         with Place((id(self._shared), "queue", self.name, with_claims), style) as place, contextlib.suppress(OverdueError):
             while time.monotonic() < deadline and await place.until_first(deadline):
-                if (ready := await soon_after(deadline, style, watch.next(deadline))) is not None:
-                    if (found := await get(*ready)) is not None:
-                        return found
+                if (arguments := await soon_after(deadline, style, watch.next(deadline))) is not None:
+                    if (item := await get(*arguments)) is not None:
+                        return item
                     watch.forget()
         return None
 

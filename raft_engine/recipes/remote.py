@@ -45,14 +45,17 @@ AwaitedMachine = TypeVar("AwaitedMachine", bound=Awaited)
 WATCH_S: Final = 5.0
 """How long a member may hold back a reply. A member that hangs is noticed only after this time."""
 REPEAT_S: Final = 1.0
-"""The pause after a member before 0.5.0 has answered a long poll at once, because it does not know hashes."""
+"""The pause between long polls at a member before 0.5.0. For a large result, a poll carries only its
+hash. Such a member does not recognise the hash, and so answers at once with the unchanged result.
+"""
 PATIENCE: Final = 0.9
 """The part of its time limit for which a query stays with the member that runs it. Another member
 gets the rest, because the query may be stuck on one member only.
 """
 SHORT_TIMEOUT_S: Final = 3.0
-"""Below this `timeout_s`, a silent member costs a query, or the opening of a session, at most half of its time.
-A command keeps all of its time, because each attempt waits for the disks again.
+"""A client with a `timeout_s` below this shortens each attempt of a query, or of opening a session. So one
+silent member uses up at most half of the time. The attempts of a command are not shortened, because each
+of them has to wait for the disks again.
 """
 _SENDING: Final[ContextVar[Request]] = ContextVar("sending")
 """The command that the session is sending for this task or thread. An attempt may need the
@@ -124,9 +127,9 @@ class RemoteClient:
         gates = self._process.get().gates
         loop = asyncio.get_running_loop()
         if loop not in gates:
-            for known in gates.copy():
-                if known.is_closed():
-                    gates.pop(known, None)
+            for earlier in gates.copy():
+                if earlier.is_closed():
+                    gates.pop(earlier, None)
             gates[loop] = asyncio.Semaphore(CALLS_MAX)
         return gates[loop]
 
@@ -137,10 +140,15 @@ class RemoteClient:
         """Make one attempt to send a session's write. Members do not report the log id of the write."""
         numbered = split_data(data)
         endpoints = self._process.get().endpoints
-        if numbered is not None and _SENDING.get().method.recipes_since > PLAIN_VERSION:
-            endpoints.try_exact()
-        to_leader = numbered is None or not _SENDING.get().method.is_renewal
-        plain = None if numbered is None else lambda: write_data(*numbered[:3], _SENDING.get().plain())
+        if numbered is None:  # the write that opens the session
+            to_leader = True
+            plain = None
+        else:
+            request = _SENDING.get()
+            if request.method.recipes_since > PLAIN_VERSION:  # this command has no plain form
+                endpoints.try_exact()
+            to_leader = not request.method.is_renewal
+            plain = functools.partial(_plain_write, numbered, request)
         try:
             reply = await endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain, to_leader=to_leader)
         except SessionExpired:
@@ -153,6 +161,7 @@ class RemoteClient:
         return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value) if data == OPEN else reply)
 
     async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
+        """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`."""
         watch_until = time.monotonic() + watch_s
         stay_until = time.monotonic() + PATIENCE * timeout_s
         data = request.data
@@ -161,15 +170,26 @@ class RemoteClient:
 
         async def send(query: bytes, limit_s: float) -> Reply:
             left_s = max(0.0, watch_until - time.monotonic())
-            query = request.data if left_s else query  # a member holds back no reply to a query with a ticket
+            if left_s:  # a long poll is sent without the ticket, with which a member would answer at once
+                query = request.data
             body: dict[str, object] = {"data": query, "unless": unless, "watch_ms": int(left_s * 1000 + 0.999)}
             endpoints = self._process.get().endpoints
-            post = functools.partial(endpoints.post, "/v1/queries", body, limit_s, left_s, request.plain, stay_until)
-            for _ in range(len(endpoints) - 1):  # one member is enough for a query, so try each
+            post = functools.partial(
+                endpoints.post,
+                "/v1/queries",
+                body,
+                limit_s,
+                watch_s=left_s,
+                plain=request.plain,
+                stay_until=stay_until,
+                to_leader=request.method.is_built_in,
+            )
+            # During a deploy only some members may have the query. One is enough, so try each.
+            for _ in range(len(endpoints) - 1):
                 with contextlib.suppress(NotYetSupported):
-                    return await post(to_leader=request.method.is_built_in)
+                    return await post()
                 endpoints.move_on()
-            return await post(to_leader=request.method.is_built_in)
+            return await post()
 
         try:
             reply, _ = await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style, self._scale)
@@ -179,6 +199,12 @@ class RemoteClient:
         if unless and reply.value != unless and fingerprint(reply.value) == unless:
             await self.style.sleep(min(watch_s, REPEAT_S))
         return reply
+
+
+def _plain_write(numbered: tuple[int, int, int, bytes], request: Request) -> bytes:
+    """Return the same write of a session, with its command in the plain form."""
+    session, serial, floor, _ = numbered
+    return write_data(session, serial, floor, request.plain())
 
 
 def _checked(request: Request) -> Request:

@@ -1,11 +1,12 @@
 """Refuses a version of a class that lacks an attribute which the other members' commands still read.
 
 **Problem.** Once a member lacks an attribute, commands on the other members see its initial value.
-That is right for a version from before a feature flag. A version that has dropped the flag and kept
-the feature would store other data.
+Take a feature flag that was switched on. If the member runs a version from before the feature, all
+nodes then agree that the feature is off. But if its version has dropped the flag and kept the feature,
+the feature is on there and off on the others, and the nodes store different data.
 
-**Why the simple answer fails.** Both versions may have the same program, so the log cannot tell them
-apart. Members of 0.5.0 also apply every entry by the rule above.
+**Why the simple answer fails.** The earlier and the later version may have the same program, so the log
+cannot tell them apart. Nor can the rule for applying entries change, because members of 0.5.0 follow it.
 
 **Design.** Before a node serves or announces such a version, it asks the other members what they need.
 Only a member that still runs with the attribute can object. So a single node, or a cluster that is
@@ -36,17 +37,20 @@ _ROLL_BACK: Final = "to roll back, call prepare_deploy and take snapshots first 
 
 
 def readers(state: State, among: Collection[str] | None = None) -> dict[str, list[str]]:
-    """Return `Needs.readers`, for all attributes or for those `among` the given names."""
-    found: dict[str, list[str]] = {}
+    """Return the commands that read each attribute (`Needs.readers`), for all attributes or those `among` some names.
+
+    An attribute that still has its first value is left out, because setting it aside changes nothing.
+    """
+    by_attribute: dict[str, list[str]] = {}
     for command in sorted(state.interface.changes):
         for name in used_by_commands(state.machine.__class__, command, deep=True).consulted:
             if among is None or name in among:
-                found.setdefault(name, []).append(command)
-    return {name: commands for name, commands in found.items() if state.tracker.differs_from_first(name)}
+                by_attribute.setdefault(name, []).append(command)
+    return {name: commands for name, commands in by_attribute.items() if state.tracker.differs_from_first(name)}
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:
-    """Return the attributes that are in effect, and that this node's announcement would set aside."""
+    """Return the attributes that every recorded program has and this node's class lacks."""
     programs = state.programs.in_force(members).values()
     missing = [program.missing_in(state.program) for program in programs]
     return set.intersection(*missing).difference(state.machine.raft_local) if missing else set()

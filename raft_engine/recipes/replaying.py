@@ -1,7 +1,8 @@
-"""Decides how a node applies an entry that another version of the class may have acknowledged.
+"""Decides how a node applies an entry that a member with another version of the class has written.
 
-The node stops only if the recorded programs show that it would drop an effect. Other differences
-cause a warning, because a rule that stopped one node for changed code would stop them all.
+The node stops only if the recorded programs prove that it would lose an effect of the entry. Other
+differences cause only a warning. After a deploy all nodes have the changed code, so a stricter rule
+would stop them all.
 """
 
 from __future__ import annotations
@@ -31,7 +32,11 @@ class Replay:
         self._warned: set[str] = set()
 
     def set_aside_for(self, call: ExactCall, index: int) -> Collection[str]:
-        """Return the attributes that some member lacked when the entry was written.
+        """Check that this node can apply an entry, and warn if its result may differ from the writer's.
+
+        Returns:
+            The attributes that some member lacked when the entry was written. The command must see
+            their first values, and must not change them.
 
         Raises:
             UnknownCall: This version of the class cannot apply the whole entry.
@@ -46,12 +51,12 @@ class Replay:
             return call.without
         if problem := Neutral(call, state).problem(own, is_command=True):
             raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
-        writer = state.programs.by_id.get(call.program, own)
+        writer = state.programs.by_id.get(call.program, own)  # the program of the member that wrote the entry
         self._check_local(call, writer)
         lacking = writer.missing_in(own).difference(call.without, self._local)
         if lacking and call.name in writer.changes:
             indirect = [name for command, name in writer.indirect if command == call.name]
-            # An attribute of `held` is stored only if commands use it, and any command may do so.
+            # If a snapshot had an attribute of `held`, some command uses it, and that may be this one.
             stored = state.foreign.keys() & (writer.held or ())
             lost = lacking & {*writer.changes[call.name], *indirect, *stored}
             if lost and state.version >= TRACKED:
@@ -65,7 +70,11 @@ class Replay:
         return own.missing_in(writer).union(own.all_attributes.intersection(call.without))
 
     def _check_local(self, call: ExactCall, writer: Program) -> None:
-        """Stop before a command fails here alone, because an attribute has lost its value on the way into `raft_local`."""
+        """Stop this node if the command would fail only here, for lack of an attribute.
+
+        That happens if this version has moved an annotated attribute into `raft_local`, where the
+        annotation no longer gives it a first value.
+        """
         machine = self._state.machine
         for name in self._local:
             was_annotated = writer.attributes.get(name) is not None

@@ -18,6 +18,10 @@ every node has the same result. Changes that the command made before the excepti
 
 Each call is carried out once, even if the leader dies before it replies. `recipes/once.py` retries
 the call, and the sessions in the replicated state hold the results of earlier attempts.
+
+A call has one of two encodings (codec.py). The *exact* form keeps the types of its values. The *plain*
+form is the ordinary msgpack of 0.3.0 and earlier, which a cluster from that time keeps using until its
+members ask for exact calls (state.py). A *program* describes one version of the class (program.py).
 """
 
 from __future__ import annotations
@@ -93,6 +97,7 @@ from raft_engine.types.reply import Reply
 __all__ = ["RECIPES_VERSION", "Client", "NotYetSupported", "Replicated", "UnknownCall", "command", "query"]
 
 FAILURES_MAX: Final = 100
+"""How many failures of commands are kept, so that a retried call gets the original exception."""
 _OWN_ENTRIES: Final[dict[str, type]] = {
     REPORT: Report,
     ANNOUNCEMENT: Announcement,
@@ -101,6 +106,7 @@ _OWN_ENTRIES: Final[dict[str, type]] = {
     TIME_NOTE: TimeNote,
     RESET.name: TimeReset,
 }
+"""The entries of this package that call no command: the type of their arguments, by their name."""
 T = TypeVar("T")
 
 
@@ -153,19 +159,25 @@ class Replicated(ServedMachine):
     _raft_definition: ClassVar[tuple[int, contextvars.Context]] = (0, contextvars.Context())
     """The thread that defined the class, and the context variables of that thread."""
     _raft_sets: Collection[str] = ()
+    """The attributes that are annotated as sets."""
     _raft_tracker: Tracker | None = None
     _raft_has_run_plain = False
+    """Whether this node has applied a command from before version 4 of the state."""
     _raft_has_recomputed = False
-    """Whether the latest command of the application was written while no member ran this node's code."""
+    """Whether the latest command of the application was written while no member ran this node's source
+    code. If so, this node may have computed another result than the one that the caller got.
+    """
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         check_definition(cls, Replicated)
-        found = [value for base in reversed(cls.__mro__) for value in vars(base).values()]
-        cls._raft_commands = {value.name: value for value in found if isinstance(value, Command)}
-        cls._raft_queries = {value.name: value for value in found if isinstance(value, Query)}
-        cls._raft_plain_names = {value.plain_name: value for value in found if isinstance(value, Command)}
-        decimal.getcontext()  # create the context now, so that the copy sees settings that the module makes after the class
+        members = [value for base in reversed(cls.__mro__) for value in vars(base).values()]
+        cls._raft_commands = {value.name: value for value in members if isinstance(value, Command)}
+        cls._raft_queries = {value.name: value for value in members if isinstance(value, Query)}
+        cls._raft_plain_names = {value.plain_name: value for value in members if isinstance(value, Command)}
+        # This call creates the context of `decimal` if there is none. The copy below then shares that
+        # object, and so sees the settings that the module makes after it has defined the class.
+        decimal.getcontext()
         cls._raft_definition = get_ident(), contextvars.copy_context()
 
     def __init__(self, *, exact_calls: bool = False) -> None:
@@ -190,16 +202,16 @@ class Replicated(ServedMachine):
         self._raft_replay = Replay(self.raft_state, self.raft_local)
         self.raft_announcer = Announcer(self.raft_state, self.raft_leases)
         self.raft_versions = self.raft_state.versions
-        """For each node id, the latest version of the application's commands that the node knows,
-        unless that is 1. The negative id holds the node's `RECIPES_VERSION`. The attribute
-        `versions` is the same dict, unless the class defines its own `versions`.
+        """The versions that the nodes have reported. `State.versions` explains the keys. The
+        attribute `versions` is the same dict, unless the class defines its own `versions`.
         """
 
     if not TYPE_CHECKING:  # a type checker would accept any attribute
 
         def __setattr__(self, name, value):  # noqa: ANN001, ANN204
-            if name in self._raft_sets and type(value) is set and self.raft_state.is_recorded:
-                value = value if self.raft_state.keeps_plain_calls else SortedSet(value)
+            is_new_set = name in self._raft_sets and type(value) is set
+            if is_new_set and self.raft_state.is_recorded and not self.raft_state.keeps_plain_calls:
+                value = SortedSet(value)  # it iterates in the same order on every node
             if self._raft_tracker and name not in self._raft_tracker.used and name not in ("index", "applying_thread"):
                 self._raft_tracker.note_assignment(name)
             super().__setattr__(name, value)
@@ -311,8 +323,8 @@ class Replicated(ServedMachine):
 
     @functools.cached_property
     def _raft_decimal(self) -> decimal.Context:
-        """The context of `decimal` when the engine started. Unlike other context variables, this
-        context is changed in place.
+        """A copy of the context of `decimal` from when the engine started. Code changes that context
+        in place, so a copy of the context variables alone would not isolate one call from the next.
         """
         return self._raft_context.copy().run(decimal.getcontext).copy()
 
@@ -380,7 +392,7 @@ class Replicated(ServedMachine):
         if "raft_state" not in vars(self):
             raise TypeError(f"{type(self).__name__}.__init__ must call super().__init__() first")
         self._raft_tracker = self.raft_state.tracker
-        self._raft_in_context(bool)  # runs nothing, but fixes `_raft_decimal`
+        self._raft_in_context(lambda: None)  # the first call records `_raft_decimal`
 
     def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
         return state_writing.content(self.raft_state, {} if parts is None else parts)
@@ -426,11 +438,11 @@ class Replicated(ServedMachine):
             self._raft_command(call).checked(call.arguments, len(data))
 
     def _raft_command(self, call: Call | ExactCall) -> Command[..., Any]:
-        found = self._raft_plain_names.get(call.name) if isinstance(call, Call) else None
-        found = found or self._raft_commands.get(call.name)
-        if not found:
+        if isinstance(call, Call) and call.name in self._raft_plain_names:
+            return self._raft_plain_names[call.name]
+        if call.name not in self._raft_commands:
             raise UnknownCall(f"{type(self).__name__} has no command {call.name!r} here; {OTHER_VERSION}")
-        return found
+        return self._raft_commands[call.name]
 
     def applied(self) -> LogId:
         return BEFORE_LOG
@@ -445,6 +457,7 @@ class Replicated(ServedMachine):
             raise
 
     def _raft_apply_one(self, entry: Entry) -> object:
+        """Apply an entry. If it repeats a numbered write of a session, return the earlier outcome instead."""
         numbered = split(entry)
         sessions = self.raft_state.sessions
         if numbered is None:
@@ -463,15 +476,16 @@ class Replicated(ServedMachine):
                 if len(self._raft_failures) > FAILURES_MAX:
                     del self._raft_failures[next(iter(self._raft_failures))]
             return result
+        # The write is not applied now. Rebuild the outcome of its first attempt, if that is still known.
         if isinstance(kept, Expired):
             return kept
         if isinstance(call, Call) and call.name in _OWN_ENTRIES:
             return None
         what = self._raft_command(call)
-        again = self._raft_failures.get((session, serial)) or what.result_again(kept)
-        if isinstance(again, Reply) and isinstance(call, Call):
-            return self.raft_codec.decode_result(what, again.value)
-        return again
+        outcome = self._raft_failures.get((session, serial)) or what.result_again(kept)
+        if isinstance(outcome, Reply) and isinstance(call, Call):
+            return self.raft_codec.decode_result(what, outcome.value)
+        return outcome
 
     def _raft_run(self, call: Call | ExactCall, index: int) -> object:
         """Apply a call. With exact calls, return a `Reply` if the result can be encoded."""
@@ -494,7 +508,8 @@ class Replicated(ServedMachine):
         if is_exact:
             what.make_repeatable(typed)
 
-        is_tracked = aside or not what.is_built_in
+        # `aside` names the attributes that some member lacks. The tracker hides their values from the command.
+        is_tracked = bool(aside) or not what.is_built_in
         self.applying_thread = get_ident()
         try:
             with state.tracker.command(aside) if is_tracked else contextlib.nullcontext():
@@ -511,6 +526,7 @@ class Replicated(ServedMachine):
             if is_exact:
                 state.after_command()
 
+        # Encode or copy the result now, before the next command can change the objects in it.
         if isinstance(call, ExactCall) and not (call.wants_plain and state.keeps_plain_calls):
             with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
                 return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
@@ -526,6 +542,7 @@ class Replicated(ServedMachine):
         return failure_of(error)
 
     def _raft_note(self, note: Report | Announcement | Expectation | TimeNote | TimeReset, index: int) -> None:
+        """Apply one of `_OWN_ENTRIES`."""
         state = self.raft_state
         if isinstance(note, Announcement):
             state.wants_snapshot |= self._raft_has_run_plain and not state.is_recorded
@@ -537,17 +554,25 @@ class Replicated(ServedMachine):
         elif isinstance(note, TimeNote):
             state.leases.apply(note, index, self.raft_leases())
             self.raft_time_noted()
-        elif note != Report(CALLS, PLAIN_VERSION) or state.version < TRACKED:  # a late report switches nothing back
-            if note.node != CLUSTER or not state.is_exact:
-                self.raft_versions[note.node] = note.version
-            if not state.is_exact and self.raft_all_know(EXACT, note.members):
-                state_reading.become_exact(state)
+        else:
+            self._raft_apply_report(note)
+
+    def _raft_apply_report(self, report: Report) -> None:
+        """Record a reported version, and begin version 3 of the state once all members know it."""
+        state = self.raft_state
+        if report == Report(CALLS, PLAIN_VERSION) and state.version >= TRACKED:
+            return  # a late report must not switch the cluster back to plain calls
+        if report.node != CLUSTER or not state.is_exact:  # nor may it lower the version of the state
+            self.raft_versions[report.node] = report.version
+        if not state.is_exact and self.raft_all_know(EXACT, report.members):
+            state_reading.become_exact(state)
 
     def snapshot(self) -> Iterator[bytes]:
         return state_writing.snapshot(self.raft_state)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
-        if last_log_id == BEFORE_LOG and (names := self.raft_state.tracker.irreversible()):
+        is_emptied = last_log_id == BEFORE_LOG  # for the next engine of this process
+        if is_emptied and (names := self.raft_state.tracker.irreversible()):
             raise ConfigError(
                 f"{type(self).__name__}.{names[0]} can be neither stored nor reset, so a second engine in this process "
                 f"would apply commands to it twice; restart the process, and {LOCAL_HINT}"

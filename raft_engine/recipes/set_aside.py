@@ -1,7 +1,10 @@
 """Reports the attributes that admission.py sets aside during a deploy or after `prepare_deploy`.
 
-The report follows the programs in the log, so it includes members that are down. It is no alarm,
-because every alarm that a released raftctl does not know fails `health`, which rolling deploys wait for.
+An attribute is *set aside* while some member's version of the class lacks it. Commands then see its
+initial value, and their changes to it are discarded.
+
+The report follows the programs in the log, so it includes members that are down. It is not an alarm.
+A released raftctl fails `health` for any alarm that it does not know, and rolling deploys wait for `health`.
 """
 
 from __future__ import annotations

@@ -1,12 +1,21 @@
 """What `Shared` does on every node: its attributes, commands and queries.
 
 The objects that callers use are in shared.py, locks.py and queues.py.
+
+A held lock, a claim on an item, and a place in a lock's queue are *leases*: each expires unless it is
+renewed within its `ttl_ms` (leases.py). Two names stand for log indexes throughout this file. They are
+stored and sent, so they cannot be renamed:
+
+- `changed` is the index of the entry that created or last renewed a lease. It identifies the lease.
+- `expired` is the `changed` of a lease that a caller has seen expire, or 0. A command ends that lease
+  only if it still has this index, so a renewal that came in between is safe.
+
+The waiters for one lock that have the same process and `ttl_ms` share one lease on their places.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
 from typing import Any, Final, Literal, NamedTuple, Self
 
 import msgspec
@@ -29,8 +38,12 @@ a hexadecimal digit, and earlier members ignore the letter. A new query, paramet
 change the program of every subclass, and members with different programs refuse some calls.
 """
 Grant = tuple[int, int, int]
-"""The token of a lock that was passed to the waiter, `changed` of its lease, and an index that no
-lease of the waiter's process and `ttl_ms` on this lock has exceeded yet.
+"""Tells a waiter that the lock was passed to it. It is sent as a tuple of:
+
+1. The fencing token.
+2. `changed` of the lease with which the waiter holds the lock.
+3. The newest index among the token and all leases on this lock. A lease with a higher index must have
+   begun after this read, which lets the next waiters of the process bound its age (`Line.mark`).
 """
 
 
@@ -87,13 +100,15 @@ class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """What a waiter needs to know. Renewals and the turns of other processes do not change this
-    value.
+    """Tells a waiter whether to go on waiting.
+
+    A waiter is woken when this value changes. So it leaves out what does not concern the waiter, such as
+    renewals, and holders in other processes.
 
     Attributes:
-        must_ask: Whether the lock is free, has expired or was passed to the waiter, or the waiter
-            has lost its place.
-        expired: `changed` of a lock that has expired, else 0.
+        must_ask: Whether the waiter has to ask for the lock again. That is so if the lock is free, has
+            expired or was passed to the waiter, or if the waiter has lost its place.
+        expired: `changed` of the holder's lease if that has expired, else 0.
         holder: The holder, if it is in the waiter's process.
     """
 
@@ -164,19 +179,21 @@ class SharedState(Replicated):
         for name, claims in self.dicts.items():
             if isinstance(name, str) and name.startswith(CLAIMS):
                 for claim in claims.values():
-                    if isinstance(claim, list) and [*map(type, claim[2:])] == [int, int]:
+                    if _is_stored_claim(claim):
                         _, _, changed, ttl_ms = claim
                         yield changed, ttl_ms
 
     def raft_time_noted(self) -> None:
-        """Remove the waiters whose lease is recorded as expired, and such locks if nobody waits for them."""
+        """Remove the waiters whose leases have expired by the recorded ages. Also free an expired lock that has no waiters."""
         recorded = self.raft_state.leases.recorded
         for name, places in [*recorded.waiters.items()]:
-            over = {key for key, changed in places.items() if recorded.ages.get(changed, 0) >= _ttl_of(key)}
+            expired_keys = {key for key, changed in places.items() if recorded.ages.get(changed, 0) >= _ttl_of(key)}
             if name not in self.locks:
                 del recorded.waiters[name]
-            elif over:
-                self._raft_keep_waiters(name, [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in over])
+            elif expired_keys:
+                self._raft_keep_waiters(
+                    name, [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in expired_keys]
+                )
         if self.raft_state.version >= TRACKED and isinstance(self.locks, dict):
             for name, held in [*self.locks.items()]:
                 if isinstance(held, LockState) and not held.waiting and recorded.ages.get(held.changed, 0) >= held.ttl_ms:
@@ -216,8 +233,9 @@ class SharedState(Replicated):
 
     @query
     def _queue_next(self, name: str, with_claims: bool) -> tuple[int, int] | None:
-        """Return the token and `changed` of an expired claim. Without such a claim, return (0, 0)
-        if the queue has items.
+        """Return the arguments `token` and `expired` for `_queue_claim`, or None if there is nothing to get.
+
+        They name an expired claim if there is one. (0, 0) names no claim, and so asks for the oldest item.
         """
         if with_claims:
             for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items():
@@ -227,19 +245,28 @@ class SharedState(Replicated):
 
     @query
     def _lock_turn(self, name: str, owner: str) -> Turn | Grant | str:
-        """Return a `Turn`. A waiter that reads grants gets only `Turn.holder` while it has to wait."""
+        """Tell the waiter `owner` what to do next.
+
+        Returns:
+            A `Grant` if the lock was passed to the waiter, or a `Turn` if the waiter has to ask again.
+            While it has to wait, a string: the holder if that is in the same process, else "".
+            A waiter without `READS_GRANTS` gets a `Turn` in all three cases.
+        """
         held = self.locks.get(name)
         reads_grants = owner.endswith(READS_GRANTS)
         if held is not None and held.owner == owner and reads_grants:
             places = self.raft_state.leases.recorded.waiters.get(name, {})
-            return held.token, held.changed, max(held.token, held.changed, *places.values())
+            newest_index = max(held.token, held.changed, *places.values())
+            return held.token, held.changed, newest_index
         if held is None or held.owner == owner:
             return Turn(must_ask=True)
         if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
             return Turn(must_ask=True, expired=held.changed)
         has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
         holder = held.owner if process_of(held.owner) == process_of(owner) else ""
-        return holder if reads_grants and not has_lost_place else Turn(has_lost_place, holder=holder)
+        if has_lost_place:
+            return Turn(must_ask=True, holder=holder)
+        return holder if reads_grants else Turn(must_ask=False, holder=holder)
 
     @query
     def _lock_info(self, name: str) -> LockInfo:
@@ -248,8 +275,8 @@ class SharedState(Replicated):
         if held is None:
             return LockInfo(None, 0, ())
         places = leases.recorded.waiters.get(name, {})
-        over = {key for key, changed in places.items() if leases.is_over(changed, _ttl_of(key))}
-        waiting = tuple(waiter.owner for waiter in held.waiting if _key_of(waiter) not in over)
+        expired_keys = {key for key, changed in places.items() if leases.is_over(changed, _ttl_of(key))}
+        waiting = tuple(waiter.owner for waiter in held.waiting if _key_of(waiter) not in expired_keys)
         if leases.is_over(held.changed, held.ttl_ms):
             return LockInfo(None, 0, waiting)
         return LockInfo(held.owner, held.token, waiting)
@@ -276,25 +303,25 @@ class SharedState(Replicated):
 
     @command
     def dict_swap(self, name: str, key: str, old: Any, new: Any) -> bool:
-        known = self.dicts.setdefault(name, {})
-        found = known.get(key)
+        values = self.dicts.setdefault(name, {})
+        current = values.get(key)
         # NaN differs from itself, but its encoding does not
-        if found != old and not (self.raft_state.is_exact and encode_in_order(found) == encode_in_order(old)):
+        if current != old and not (self.raft_state.is_exact and encode_in_order(current) == encode_in_order(old)):
             self._forget_if_empty(self.dicts, name)
             return False
-        known[key] = new
+        values[key] = new
         return True
 
     @command
     def set_add(self, name: str, item: Item) -> bool:
-        items = self.sets.setdefault(name, {*()})
+        items = self.sets.setdefault(name, set())
         is_new = item not in items
         items.add(item)
         return is_new
 
     @command
     def set_discard(self, name: str, item: Item) -> bool:
-        items = self.sets.get(name, {*()})
+        items = self.sets.get(name, set())
         had_it = item in items
         items.discard(item)
         self._forget_if_empty(self.sets, name)
@@ -353,8 +380,10 @@ class SharedState(Replicated):
 
     @recipe_command(since=3)
     def _queue_release(self, name: str, token: int, delay_ms: int) -> bool:
-        """Replace a claim by an ownerless claim that lasts for `delay_ms`, stored under the
-        negative token.
+        """End a claim, and let its item be claimed again after `delay_ms`.
+
+        The item moves to a claim that expires after that delay. That claim is stored under the negative
+        token, so no caller can acknowledge or renew it.
         """
         claimed = self._raft_claim(name, token)
         if claimed is None:
@@ -375,7 +404,7 @@ class SharedState(Replicated):
             claims.pop(key, None)
         else:
             claims[key] = [*claimed]
-            self.raft_state.leases.age_ms(claimed.changed)
+            self.raft_state.leases.start(claimed.changed)
         if not claims:
             del self.dicts[CLAIMS + name]
         return was_there
@@ -391,7 +420,7 @@ class SharedState(Replicated):
         if held is None or held.changed == expired or held.owner == owner:
             token = held.token if held is not None and held.owner == owner else self.index
             self.locks[name] = LockState(owner, token, self.index, ttl_ms, held.waiting if held is not None else ())
-            self.raft_state.leases.age_ms(self.index)
+            self.raft_state.leases.start(self.index)
         return self.locks[name]
 
     @command
@@ -414,7 +443,7 @@ class SharedState(Replicated):
         elif all(waiter.owner != owner for waiter in held.waiting):
             held = LockState(held.owner, held.token, held.changed, held.ttl_ms, (*held.waiting, Waiter(owner, ttl_ms)))
         self.locks[name] = held
-        self.raft_state.leases.age_ms(held.changed)
+        self.raft_state.leases.start(held.changed)
         return held
 
     @recipe_command(since=4)
@@ -433,7 +462,7 @@ class SharedState(Replicated):
         leases = self.raft_state.leases
         if name in self.locks and waiter in self.locks[name].waiting:
             leases.recorded.waiters.setdefault(name, {})[_key_of(waiter)] = self.index
-            leases.age_ms(self.index)
+            leases.start(self.index)
 
     @recipe_command(since=4)
     def _lock_revoke(self, name: str) -> bool:
@@ -466,7 +495,7 @@ class SharedState(Replicated):
         changed = leases.recorded.waiters.get(name, {}).get(_key_of(first), self.index)
         self.locks[name] = LockState(first.owner, self.index, changed, first.ttl_ms)
         self._raft_keep_waiters(name, waiting[1:])
-        leases.age_ms(changed)
+        leases.start(changed)
         return self.locks[name]
 
     def _raft_keep_waiters(self, name: str, waiting: Sequence[Waiter]) -> None:
@@ -474,10 +503,19 @@ class SharedState(Replicated):
         self.locks[name] = msgspec.structs.replace(self.locks[name], waiting=tuple(waiting))
         by_lock = self.raft_state.leases.recorded.waiters
         unused = {*by_lock.get(name, ())}
-        for waiter in takewhile(lambda _: unused, waiting):
+        for waiter in waiting:
+            if not unused:  # the queue may be long, and its waiters share a few leases
+                break
             unused.discard(_key_of(waiter))
-        if places := {key: changed for key, changed in by_lock.pop(name, {}).items() if key not in unused}:
+        old_places = by_lock.pop(name, {})
+        places = {key: changed for key, changed in old_places.items() if key not in unused}
+        if places:
             by_lock[name] = places
+
+
+def _is_stored_claim(value: object) -> bool:
+    """Return whether a value has the form in which a `Claimed` is stored."""
+    return isinstance(value, list) and len(value) == 4 and type(value[2]) is int and type(value[3]) is int
 
 
 def _key_of(waiter: Waiter) -> str:

@@ -1,7 +1,7 @@
 """Lets a client tell a slow query from a member that hangs.
 
-A client leaves a member that is silent for one attempt. If it also left a member that works on its
-query, the query would run on every member, and none of them would apply commands meanwhile.
+If a member does not answer within the time of one attempt, the client tries another member. With a slow
+query, that would start the query on every member, and none of them would apply commands meanwhile.
 
 So a member answers each attempt in time. If the query has begun, the answer is `still_running`,
 and the client's next attempt waits for the same run. If the query still waits for its turn, it is
@@ -41,8 +41,9 @@ class SlowQueries:
             ProblemError: The query has not begun, or not ended, within `timeout_s`.
             Refused: No quorum confirmed the read in time.
         """
-        # A late thread outlives the cancelled task. So the first to take `decision` begins or drops the query.
         loop = asyncio.get_running_loop()
+        # Cancelling the task does not stop its thread. So the thread and this coroutine race for
+        # `decision`: if the thread takes it, the query runs, and otherwise the query is dropped.
         decision = threading.Lock()
         deadline = loop.time() + timeout_s
 
@@ -55,10 +56,10 @@ class SlowQueries:
         await asyncio.wait([run], timeout=max(deadline - loop.time(), WAIT_S_MIN))
         if run.done():
             return run.result()
-        if not decision.acquire(blocking=False):
+        if not decision.acquire(blocking=False):  # the query has begun in this attempt
             self._runs[data] = run
             run.add_done_callback(lambda _: loop.call_later(KEPT_S, self._runs.pop, data, None))
-        elif self._runs.get(data) is not run:
+        elif self._runs.get(data) is not run:  # nor has it begun in an earlier attempt
             run.cancel()
             raise ProblemError("timed_out", "the query has not begun, because the state machine is busy")
         raise ProblemError("still_running", "the query has begun, and has no result yet")

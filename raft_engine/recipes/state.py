@@ -3,11 +3,15 @@ and the ages of leases.
 
 state_writing.py specifies how the state is encoded, and state_reading.py restores it.
 
+The versions here are those of this package's entries and snapshots (`announcing.RECIPES_VERSION`). A
+*report* is an entry that sets one key of `State.versions`. Each node reports the version that it knows,
+and the state moves to a version once all members know it.
+
 **The switch to version 3**
 
-A report of version 3 also has `members`. The cluster switches to version 3 as soon as all the members
-in such a report have reported version 3. In `versions`, the id 0 stands for the state itself instead of
-a node, and the switch sets its version to 3.
+A report of version 3 also lists the `members`. The cluster switches to version 3 as soon as all the
+members in such a report have reported version 3. In `versions`, the id 0 stands for the state itself
+instead of a node, and the switch sets its version to 3.
 
 A snapshot of version 2 stores dicts and sets sorted, so a node that has restored one may hold their
 items in a different order than other nodes. Therefore, a node that already has a snapshot reports
@@ -17,14 +21,17 @@ order.
 
 **Plain calls**
 
-The same call may store or return another value in its exact form than in its plain form. So a cluster
-that has run 0.2.0 or 0.3.0 keeps plain calls, unless 0.4.0 has begun version 4 in it. Its entries are
-still exact, because the receiving member converts each plain call.
+A call may store or return different values in its exact form and in its plain form (codec.py). An
+upgrade must not change results. So in a cluster that has run 0.2.0 or 0.3.0, callers keep sending plain
+calls. The exception is a cluster that 0.4.0 has already moved to version 4. The log entries are exact in
+either case, because the receiving member converts each plain call.
 
-The switch is in `versions`, which every release stores. Before a member replaces a report below 4, it
-reports version 3 for the id 2**63. From version 5 on, a member whose class asks for exact calls reports
-version 4 for 2**63 plus its id. Once all members ask, one of them reports version 4 for the id 2**63,
-which is final.
+The choice is stored in `versions`, which the snapshots of every release hold, under the id `CALLS`:
+
+1. An upgraded member finds a report of a version below 4. Before it reports its own new version, it
+   reports version 3 for `CALLS`. The cluster now keeps plain calls.
+2. From version 5 on, a member whose class asks for exact calls reports version 4 for `CALLS` plus its id.
+3. Once all members have asked, one of them reports version 4 for `CALLS`. That is final.
 """
 
 from __future__ import annotations
@@ -81,6 +88,13 @@ class State:
             TypeError: An attribute cannot be kept.
         """
         self.versions: dict[int, int] = {}
+        """The reported versions. A node without a report has version 1. The keys are:
+
+        - A node's id: the latest version of the application's commands that the node knows.
+        - A node's negated id: the node's `RECIPES_VERSION`.
+        - `CLUSTER`: the version of the state.
+        - `CALLS`, and `CALLS` plus a node's id: the choice between plain and exact calls.
+        """
         self.sessions = SessionTable(SESSIONS_MAX)
         self.programs = Programs()
         self.leases = Leases()
@@ -96,6 +110,7 @@ class State:
         """
         self.machine = machine
         self.types = attributes.declared(type(machine))
+        # `machine.versions` shows the reports, unless the class declares that name with another type.
         if self.types.get("versions", dict[int, int]) == dict[int, int]:
             self.types.pop("versions", None)
             machine.versions = self.versions
@@ -112,10 +127,12 @@ class State:
 
     @property
     def is_exact(self) -> bool:
+        """Whether the state has version 3 or later, whose snapshots keep all types and the order of dicts."""
         return self.versions.get(CLUSTER, 0) >= EXACT  # each call asks often, and `version` would double the cost
 
     @property
     def is_recorded(self) -> bool:
+        """Whether the state has version 4 or later, in which the members' programs are recorded."""
         return self.versions.get(CLUSTER, 0) >= RECORDED
 
     @property
@@ -123,7 +140,10 @@ class State:
         """Whether calls, queries and locks behave as they did before 0.4.0."""
         if self.is_recorded:
             return self.versions.get(CALLS) == PLAIN_VERSION and self.version >= TRACKED
-        return CALLS in self.versions or any(key < 0 and known < RECORDED for key, known in self.versions.copy().items())
+        if CALLS in self.versions:
+            return True
+        reports = self.versions.copy()  # another thread may apply a report meanwhile
+        return any(key < 0 and version < RECORDED for key, version in reports.items())
 
     def all_know(self, version: int, members: Collection[int]) -> bool:
         """Return whether all `members` have reported this version of the recipes or a later one."""
@@ -153,7 +173,7 @@ class State:
 
     @functools.cached_property
     def full_program(self) -> Program:
-        """The program of version 5."""
+        """The program of version 5. It adds what only a new object shows, and the changes made by helper functions."""
         held = sorted(self.tracker.first.keys() - self.interface.attributes)
         unstorable = sorted(self.tracker.unstorable)
         indirect = []

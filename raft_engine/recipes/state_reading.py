@@ -1,7 +1,12 @@
 """Restores the state of a `Replicated` object from a snapshot of any version (see state_writing.py).
 
-A restore keeps attributes that this version of the class lacks, and fails if any other data would be
-lost. Only a snapshot that 0.3.0 could restore causes a warning instead.
+Another version of the class may have written the snapshot. An attribute that this version lacks is
+*foreign*: it is kept unchanged, and written to later snapshots again. If any other data would be lost,
+the restore fails. The exception is a snapshot that 0.3.0 restored with that loss, which causes a warning.
+
+In this file, `described` is the annotation of an attribute as text, as the snapshot has it. It is empty
+for an attribute without an annotation. Names that begin with "-" are parts of the state that are no
+attributes, such as the sessions.
 """
 
 from __future__ import annotations
@@ -58,13 +63,18 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
     else:
         plain = msgspec.msgpack.decode(b"".join((head, *rest)), type=dict[str, Any])
         exact = plain.get(EXACT_FORM)
-        values, foreign = _read_version_2(state, plain) if exact is None else _read_exact(state, exact[0], exact[1:])
+        if exact is None:
+            values, foreign = _read_version_2(state, plain)
+        else:  # the snapshot holds both forms
+            values, foreign = _read_exact(state, exact[0], exact[1:])
     leases = msgspec.msgpack.decode(values[LEASES], type=Recorded) if LEASES in values else Recorded()
     sessions = SessionTable(SESSIONS_MAX)
     if SESSIONS in values:
         sessions.replace(values[SESSIONS])
     versions = msgspec.convert(dict(values[VERSIONS]), dict[int, int])
     restored = state.tracker.completed({name: value for name, value in values.items() if not name.startswith("-")})
+
+    # All data is decoded, so the state can be replaced now.
     state.programs = values.get(PROGRAMS, Programs())
     state.sessions = sessions
     state.foreign = foreign
@@ -72,7 +82,8 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
     state.versions.clear()
     state.versions.update(versions)
     state.tracker.assign(restored)
-    if EXACT <= state.version < TRACKED:  # 0.3.0 and 0.4.0 left out what only a function changes
+    if EXACT <= state.version < TRACKED:
+        # The snapshots of 0.3.0 and 0.4.0 lack an undeclared attribute that only a helper function assigns.
         assigned = used_by_commands(state.machine.__class__, deep=True).own
         for name in sorted(filter(state.tracker.may_be_state, assigned - state.tracker.used)):
             logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
@@ -85,7 +96,7 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Values:
         raise NewerFormat(f"the state has version {head[1]}; this program reads up to {TRACKED}", path="snapshot")
     chunks = chain((head[2:],), rest)
     if head[1] == EXACT:
-        return read_values(state, [*chunks], Programs(), renames={})  # a renamed class makes it read the chunks again
+        return read_values(state, [*chunks], Programs(), renames={})  # a list, as it may be read more than once
     return read_values(state, chunks, Programs(), renames=None)
 
 
@@ -95,18 +106,20 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
     Args:
         programs: The programs that may have written the data, unless the data records them
             itself.
-        renames: For version 3, the renamed classes that an earlier pass has found. That version
-            records no program, so a renamed class is recognised only in an attribute whose
-            annotation leads to the class.
+        renames: None from version 4 on. For version 3, the new class for each old name that is known
+            so far. That version records no program, so a renamed class is recognised only in an
+            attribute whose annotation leads to it. Whenever that happens, the data is read again
+            from the start, because earlier attributes may hold that class too.
     """
-    name = described = ""
+    name = ""  # the attribute that is being read; `renamed` uses this and `described`
+    described = ""
 
     def renamed(shape: Shape) -> Any:
         if renames and shape.name in renames:
             return renames[shape.name]
         if programs.knows(shape.name or ""):
             return state.names.find(programs.name_in(state.program, shape.name or "") or "")
-        old_names = {*re.findall(r"\w+", described), *(known.name or "" for known in reader.shapes)}
+        old_names = {*re.findall(r"\w+", described), *(earlier.name or "" for earlier in reader.shapes)}
         return state.names.find(state.program.successor_of_shape(shape, name, old_names) or "")
 
     names = state.tracker.names if renames is None else state.names_of_version_3
@@ -114,15 +127,15 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
     items = reader.read(chunks)
     values = {}
     foreign = {}
-    for name in items:
+    for name in items:  # each attribute has three items: name, annotation and value
         described = next(items)
         value = next(items)
         if name == PROGRAMS:
             values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
         elif name.startswith("-") or _is_own(state, name, described, programs, reader):
             if renames is not None:
-                if later := _new_renames(reader, renames, renamed):
-                    return read_values(state, chunks, programs, renames | later)
+                if new_renames := _new_renames(reader, renames, renamed):
+                    return read_values(state, chunks, programs, renames | new_renames)
                 value = _without_lost_classes(state, name, value, reader)
             values[name] = _adapted(state, name, described, value, reader.foreign)
         elif name not in state.machine.raft_local:
@@ -133,7 +146,7 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
 
 def _new_renames(reader: Reader, renames: dict[str, Any], renamed: Callable[[Shape], Any]) -> dict[str, Any]:
     """Return the successors that are now known for the classes which `reader` could not find."""
-    shapes = {found.shape for found, _ in reader.foreign if isinstance(found.shape, Shape)}
+    shapes = {unbuilt.shape for unbuilt, _ in reader.foreign if isinstance(unbuilt.shape, Shape)}
     successors = {}
     for shape in shapes:
         if shape.name not in renames and (cls := renamed(shape)):
@@ -146,7 +159,8 @@ def _is_own(state: State, name: str, described: str, programs: Programs, reader:
     tracker = state.tracker
     if name in tracker.first:
         return name in tracker.used or not described
-    # A function that a command calls may create an attribute, which no program then names.
+    # A new object lacks this attribute, but a helper function of a command may have created it. In
+    # that case it has no annotation, no program names it, and this version knows all its classes.
     is_named = any(name in program.all_attributes for program in programs.by_id.values())
     return not (described or is_named or reader.foreign) and tracker.may_be_state(name)
 
@@ -155,11 +169,12 @@ def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -
     """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
     data, which is converted to the classes that the annotation names.
     """
-    lost = [problem for found, problem in reader.foreign if getattr(found.shape, "cls", None) is None]
+    lost = [problem for unbuilt, problem in reader.foreign if getattr(unbuilt.shape, "cls", None) is None]
     classes = classes_in(state.types.get(name))
     has_class = name not in state.types or any(cls not in KINDS and kind_of(cls) for cls in classes)
-    if not has_class or len(lost) < len(reader.foreign) or all(_is_function(found) for found, _ in reader.foreign):
-        return value
+    has_other_problems = len(lost) < len(reader.foreign)
+    if not has_class or has_other_problems or all(_is_function(unbuilt) for unbuilt, _ in reader.foreign):
+        return value  # `_adapted` deals with these cases
     warn_once(state.machine.__class__, f"{lost[0]}; {name} keeps only the data that fits its annotation")
     reader.foreign.clear()
     names = state.names_of_version_3
@@ -168,18 +183,26 @@ def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -
 
 
 def _adapted(state: State, name: str, described: str, value: Any, unknown: list[tuple[Foreign, str]]) -> Any:
-    """Return the value of an attribute that another version of the class may have written."""
-    for found, problem in unknown:
-        if not _is_function(found):
+    """Return the value of an attribute that another version of the class may have written.
+
+    Args:
+        unknown: The objects and functions in the value that could not be built, each with the reason.
+    """
+    for unbuilt, problem in unknown:
+        if not _is_function(unbuilt):
             raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
+    # Only functions can be missing now. A `defaultdict` gets the factory of the attribute's first value.
     if len(unknown) == 1 and isinstance(value, defaultdict) and value.default_factory is unknown[0][0]:
         value.default_factory = getattr(state.tracker.first_value(name), "default_factory", None)
         unknown = []
-    if name not in state.types or (not unknown and described in ("", attributes.describe(state.types[name]))):
+    if name not in state.types:
+        return value
+    if not unknown and described in ("", attributes.describe(state.types[name])):  # the annotation is unchanged
         return value
     if not unknown and described != _PLAIN:
         with contextlib.suppress(*NOT_VERSION_2):
             return conformed(value, state.types[name], Role.STORED)
+    # As a last resort, reduce the value to plain data, and convert that to the annotation.
     with contextlib.suppress(TypeError, OverflowError):
         value = msgspec.msgpack.decode(encode_in_order(value))
     return _converted(state, name, value)
@@ -192,8 +215,8 @@ def _read_version_2(state: State, plain: dict[str, Any]) -> _Values:
     versions = {key: item for key, item in mixed.items() if type(key) is int and type(item) is int}
     plain["versions"] = {key: item for key, item in mixed.items() if key not in versions}
     values = {name: _converted(state, name, value) for name, value in plain.items() if name in state.types}
-    known = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
-    foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in known}
+    not_foreign = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
+    foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in not_foreign}
     values[VERSIONS] = versions
     if SESSIONS in plain:
         values[SESSIONS] = plain[SESSIONS]
@@ -225,5 +248,5 @@ def become_exact(state: State) -> None:
     state.after_command()
 
 
-def _is_function(found: Foreign) -> bool:
-    return isinstance(found.shape, str) and found.shape.endswith("()")
+def _is_function(unbuilt: Foreign) -> bool:
+    return isinstance(unbuilt.shape, str) and unbuilt.shape.endswith("()")

@@ -68,6 +68,7 @@ PROGRAMS: Final = "-programs"
 LEASES: Final = "-leases"
 EXACT_FORM: Final = "-exact"
 NOT_VERSION_2: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError, msgspec.MsgspecError)
+"""The errors that mean that version 2 cannot hold a value."""
 
 
 @contextlib.contextmanager
@@ -76,7 +77,9 @@ def _without_collections() -> Iterator[None]:
     collector visit the whole state, and no other thread could run meanwhile.
     """
     was_enabled = gc.isenabled()
-    if was_enabled:  # otherwise another thread may be about to end its pause, and this one would never end
+    # If the collector is off, another thread may be about to switch it on again. Switching it off
+    # after that would leave it off for good.
+    if was_enabled:
         gc.disable()
     try:
         yield
@@ -102,6 +105,7 @@ def snapshot(state: State) -> Iterator[bytes]:
 
 
 def _read_back(state: State, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
+    """Check that the frames of `writer` can be decoded, and then yield the chunks."""
     with _without_collections():
         reader = Reader(writer.names, only_check=writer, is_old=writer.names is not state.names)
         for _ in reader.read(writer.frames):
@@ -117,12 +121,14 @@ def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
         with contextlib.suppress(*NOT_VERSION_2):
             return iter([*encode_in_slices(_version_2(state))])
     sessions = state.sessions.to_bytes()
-    if not state.is_recorded:  # a member of 0.3.0 names no program, so raftctl compares it with this node
+    if not state.is_recorded:
+        # raftctl may compare this digest with that of a member of 0.3.0, so it must have the same form.
         writer = _writer(state)
         write_values(state, writer, {**_own(state, sessions), **state.declared()}, with_types=False)
         return iter(writer.finish())
     # The results are left out, as they depend on the version of the class that computed them.
-    sessions = msgspec.msgpack.encode([(*head, [*kept]) for *head, kept in msgspec.msgpack.decode(sessions)])
+    rows = msgspec.msgpack.decode(sessions)
+    sessions = msgspec.msgpack.encode([(session, floor, list(results.keys())) for session, floor, results in rows])
     values = _own(state, sessions) | state.declared()
     return digest_lines({name: Frozen(value) for name, value in values.items()}, parts)
 
@@ -151,6 +157,7 @@ def write_values(state: State, writer: Writer, values: dict[str, Any], *, with_t
 
 
 def _version_2(state: State) -> dict[str, Any]:
+    """Return the state as the map of version 2, in which the reports share `versions` with the application."""
     plain = state.declared()
     own = plain.get("versions")
     plain["versions"] = {**own, **state.versions} if isinstance(own, dict) else state.versions

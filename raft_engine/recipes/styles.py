@@ -39,7 +39,8 @@ class Awaited:
         """
         cls = type(self)
         has_own = inspect.get_annotations(cls) or any(not name.startswith(("__", "_raft_")) for name in vars(cls))
-        if cls.__bases__[1:] == (Awaited,) and not has_own and cls.__bases__[0].__name__ != "Replicated":
+        adds_only_awaited = cls.__bases__[1:] == (Awaited,) and not has_own
+        if adds_only_awaited and cls.__bases__[0].__name__ != "Replicated":
             cls = cls.__bases__[0]
         return f"{cls.__module__}.{cls.__qualname__}"
 

@@ -1,9 +1,14 @@
 """Keeps the first values of an object's attributes, and observes which attributes its commands use.
 
-An undeclared attribute is state once a command has assigned it or changed its value, through
-whichever function. So a cache that only queries fill, or a name that commands only read, stays out.
-A mutable value also counts as changed if the class's own commands name it, or if it is large and a
-command takes it.
+The *first value* of an attribute is its value in a new object. An attribute with an annotation is
+*declared*, and is always part of the state. An undeclared attribute becomes state, or *used*, when one
+of these holds:
+
+- A command has assigned it or changed its value, directly or through any function.
+- Its value is mutable, and the bytecode of the class's commands names it (uses.py).
+- Its value is mutable and too large to compare, and a command has read it.
+
+So a cache that only queries fill stays out of snapshots, and so does a scalar that commands only read.
 
 If commands use an attribute that cannot be stored, a snapshot fails unless leaving the attribute out
 loses no data.
@@ -28,8 +33,9 @@ from raft_engine.recipes.values.kinds import SCALARS
 from raft_engine.recipes.values.names import Names
 
 ABSENT: Final = object()
+"""Stands for the value of an attribute that does not exist."""
 COMPARED_BYTES_MAX: Final = 1024
-"""The size up to which a value is compared before and after each command that takes it."""
+"""The size up to which a value is compared before and after each command that reads it."""
 _COLLECTIONS: Final = (dict, list, set, deque)
 
 logger = logging.getLogger("raft_engine.recipes")
@@ -68,24 +74,31 @@ class Tracker:
         self._has_run = False
         self._warned: set[str] = set()
         self._aside: Collection[str] = ()
+        """The attributes that are set aside for the current command (see `command`)."""
         self._kept: dict[str, Any] = {}
         """The real values of the attributes that are set aside for the current command."""
         self._exposed: dict[str, list[bytes] | Exception] = {}
-        """The encoded values of the unused attributes when the current command took them, or `vars(self)`."""
+        """The unused attributes that the current command has read, directly or through `vars(self)`,
+        each with its encoded value at that moment. A comparison afterwards shows whether it changed.
+        """
         uses = used_by_commands(machine.__class__)
         undeclared = {*filter(self.may_be_state, {*dir(machine), *uses.own, *uses.own_read})}
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
         self.used = {*declared, *(undeclared & uses.own), *(self._mutable & uses.own_read)}
         self._named = frozenset(self.used)
-        """The attributes that the class itself names. Only these may fail a start, as in 0.4.0."""
+        """The attributes that the annotations or the bytecode show to be state. Only a problem with one
+        of these keeps the node from starting, because 0.4.0 started despite problems with the others.
+        """
         self._assigned = undeclared & uses.own
+        """The undeclared attributes that commands assign."""
         self._unfilled = {*self._mutable, *machine.raft_local}
+        """The candidates for `_filled`, whose sizes are compared before and after each command."""
         self._not_of_commands = self._vars.keys() - undeclared
         """The attributes that the engine or the process assigns, perhaps while a command runs."""
         for name in (*declared, *sorted(undeclared & self.used), *sorted(undeclared - self.used)):
             self._record_first(name)
         if watched := self._mutable - self.used:
-            _watched_names(machine.__class__).update(watched)
+            _watch_reads(machine.__class__).update(watched)
 
     def may_be_state(self, name: str) -> bool:
         """Return whether this name is undeclared, and commands may keep data under it."""
@@ -120,6 +133,7 @@ class Tracker:
             return ABSENT
 
     def _encoded(self, name: str) -> list[bytes] | Exception:
+        """Return the encoded value of an attribute, an empty list if it is absent, or the error that encoding raised."""
         value = self._value(name)
         try:
             return [] if value is ABSENT else encoded(value, self.names)
@@ -136,6 +150,7 @@ class Tracker:
         return next(Reader(self.names).read(self.first.get(name, ())), ABSENT)
 
     def is_untouched(self, name: str) -> bool:
+        """Return whether the attribute has a first value that can be stored, and still has that value."""
         return bool(self.first.get(name)) and self._encoded(name) == self.first[name]
 
     def differs_from_first(self, name: str) -> bool:
@@ -158,8 +173,9 @@ class Tracker:
     # -- snapshots ---------------------------------------------------------------------------------
 
     def undeclared(self, settled: Collection[str]) -> dict[str, Any]:
-        """Return the undeclared attributes that commands use, if they have changed or their first
-        value is `settled`.
+        """Return the values of the undeclared attributes that belong in a snapshot, and note those left out for `doubt`.
+
+        These are the used attributes that have changed, or whose first value the log has `settled`.
 
         Raises:
             CannotKeep: One of them holds data and cannot be stored.
@@ -173,7 +189,7 @@ class Tracker:
                     raise self._cannot_keep(name, now)
                 self._left_out.add(name)
                 self._warn(name, f"cannot be stored in snapshots: {now}")
-            elif now and (now != self.first.get(name) or name in settled):
+            elif now and (now != self.first.get(name) or name in settled):  # `now` is empty for an absent attribute
                 changed[name] = self._value(name)
         return changed
 
@@ -192,6 +208,7 @@ class Tracker:
         return differs_in_data(first, value)
 
     def _lacks_first_value(self, name: str) -> bool:
+        """Return whether the first value could be neither stored nor copied, so that nothing can be compared with it."""
         return name in self.unstorable and name not in self._first_copies
 
     def _cannot_keep(self, name: str, error: Exception) -> CannotKeep:
@@ -254,14 +271,18 @@ class Tracker:
                 if self._size(name) > size:
                     self._filled.add(name)
                     self._unfilled.remove(name)
-            unused = self._vars.keys() - self._not_of_commands - self.used  # perhaps assigned without `__setattr__`
+
+            # Find the changes that `__setattr__` has not seen: through `vars(self)`, or in place.
+            unused = self._vars.keys() - self._not_of_commands - self.used
             changed = {name for name in unused if self._vars.get(name) is not before.get(name, ABSENT)}
-            changed -= self._not_of_commands
+            changed -= self._not_of_commands  # again, as another thread may just have assigned an attribute
             changed |= {name for name, old in self._exposed.items() if isinstance(old, list) and old != self._encoded(name)}
             for name in filter(self.may_be_state, changed - self.used):
                 self.used.add(name)
                 if name in aside:
                     self._kept[name] = self.first_value(name)
+
+            # Undo the changes to the attributes that were set aside.
             self.assign(self._kept)
             self._aside = ()
             self._kept = {}
@@ -272,6 +293,7 @@ class Tracker:
         return len(value) if issubclass(type(value), _COLLECTIONS) else 0
 
     def _use(self, name: str) -> None:
+        """Count an attribute as state. If it is set aside, replace its value by the first value for this command."""
         self.used.add(name)
         if name in self._aside and name not in self.unstorable:
             if name not in self._named:
@@ -293,14 +315,17 @@ class Tracker:
             self._exposed |= {other: self._encoded(other) for other in self._mutable - self.used - self._exposed.keys()}
         elif name in self._mutable and name not in self.used:
             now = self._exposed[name] = self._exposed.get(name) or self._encoded(name)
-            if name in self._aside or isinstance(now, Exception) or sum(map(len, now)) > COMPARED_BYTES_MAX:
+            can_be_compared = isinstance(now, list) and sum(map(len, now)) <= COMPARED_BYTES_MAX
+            if name in self._aside or not can_be_compared:
                 self._use(name)
 
 
 @functools.cache
-def _watched_names(cls: Any) -> set[str]:
-    """Make a class report reads of the names in the returned set. That slows down every read of an
-    attribute, so only a class with undeclared mutable values gets this hook.
+def _watch_reads(cls: Any) -> set[str]:
+    """Make a class report reads of some attributes to its tracker. Return the set of their names, to add to.
+
+    The hook is installed once for each class. It slows down every read of an attribute, so only a class
+    with undeclared mutable values gets it.
     """
     names = {"__dict__"}
     get = cls.__getattribute__

@@ -84,7 +84,8 @@ def contents_of(value: object) -> Contents | None:
 
 def _taken_apart(value: object) -> Contents | None:
     contents = Contents()
-    seen: dict[int, tuple[int, object]] = {}  # it keeps the objects alive, so that no address recurs
+    # The number and the object for each address. Holding the object keeps its address from being reused.
+    visited: dict[int, tuple[int, object]] = {}
     todo: list[tuple[Any, bool]] = [(value, False)]
     while todo:
         part, is_key = todo.pop()
@@ -92,15 +93,15 @@ def _taken_apart(value: object) -> Contents | None:
         if cls in SCALARS:
             contents.outline.append((cls, part))
             contents.has_data |= part is not None and not is_key
-        elif id(part) in seen:
-            contents.outline.append(("same", seen[id(part)][0]))
+        elif id(part) in visited:
+            contents.outline.append(("same", visited[id(part)][0]))
         elif _is_tool(part):
             contents.outline.append(("tool", id(part)))
             contents.tools[id(part)] = part
         elif (kind := kind_of(cls)) is None or hasattr(cls, "__del__"):  # a copy would release the original's resource
             return None
         else:
-            seen[id(part)] = len(seen), part
+            visited[id(part)] = len(visited), part
             fields = fields_of(part)
             inner = [(item, is_key) for item in fields.values()]
             if isinstance(part, dict):

@@ -34,8 +34,8 @@ class Uses(NamedTuple):
         own_read: The attributes of `self` that are read.
         opened: The part of `own_read` whose values may be changed in place, because the code does
             more than test or search those values.
-        consulted: The part of `own_read` that may decide about other attributes or a result, because
-            a line reads the attribute without writing it. This is no part of an id.
+        consulted: The part of `own_read` that some line reads without also writing it. The values of
+            these attributes may affect other attributes or a result. This set is no part of an id.
     """
 
     own: set[str]
@@ -64,13 +64,16 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
         if not base.__module__.startswith("raft_engine."):
             for name, member in vars(base).items():
                 members.setdefault(name, []).append(member)
-    todo = [name for name, found in members.items() if any(isinstance(member, Command) for member in found)]
-    todo = [name for name in todo if only in (None, name)]
+    commands = [name for name, definitions in members.items() if any(isinstance(one, Command) for one in definitions)]
+    todo = [name for name in commands if only in (None, name)]
     uses = Uses(set(), set(), set(), set())
+    # Any attribute that a searched function names may be a method, so it is searched in turn.
     while todo:
-        for member in members.pop(todo.pop(), ()):
-            for function, own in _receivers(member) if deep else [(member, "self")]:
-                todo += _note_uses([*_instructions(function)], own, uses)
+        name = todo.pop()
+        for member in members.pop(name, ()):  # `pop` makes sure that each name is searched once
+            functions = _receivers(member) if deep else [(member, "self")]
+            for function, self_name in functions:
+                todo += _note_uses([*_instructions(function)], self_name, uses)
     return uses
 
 
@@ -78,16 +81,16 @@ def _receivers(member: Any) -> list[tuple[Any, str]]:
     """Return a method and the global functions to which it passes `self`, at any depth, each with
     its name for that object. Calls are found only in functions that have source text.
     """
-    found = [(member.method if isinstance(member, Method) else member, "self")]
-    for function, own in found:
+    receivers = [(member.method if isinstance(member, Method) else member, "self")]
+    for function, self_name in receivers:  # the list grows during the loop
         with contextlib.suppress(Exception):  # the file may be missing, or a deploy may have replaced it
             source = textwrap.dedent(inspect.getsource(function)) if isinstance(function, FunctionType) else ""
             for call in (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call)):
                 callee = _called_function(call, inspect.getmodule(function))
                 if callee is not None:
-                    names = _parameters_given(own, call, callee)
-                    found += [(callee, name) for name in names if (callee, name) not in found]
-    return found
+                    names = _parameters_given(self_name, call, callee)
+                    receivers += [(callee, name) for name in names if (callee, name) not in receivers]
+    return receivers
 
 
 def _called_function(call: ast.Call, module: object) -> FunctionType | None:
@@ -106,18 +109,22 @@ def _parameters_given(variable: str, call: ast.Call, callee: FunctionType) -> li
     return [str(name) for name, value in (*by_position, *by_name) if name in parameters and ast.unparse(value) == variable]
 
 
-def _note_uses(steps: list[dis.Instruction], own: str, uses: Uses) -> Iterator[str]:
-    """Add the attributes of one function to `uses`, and yield their names. `own` is its name for `self`."""
+def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> Iterator[str]:
+    """Add one function's uses of the attributes of `self` to `uses`. The function calls that object `self_name`.
+
+    Yields:
+        The name of every attribute that the function accesses, on any object.
+    """
     read: set[tuple[str, object]] = set()  # names with their lines
     written: set[tuple[str, object]] = set()
     for at, step in enumerate(steps):
         place = step.argval, step.positions and step.positions.lineno
-        if step.opname in _STORES and _loads(steps[at - 1], own):
+        if step.opname in _STORES and _loads(steps[at - 1], self_name):
             uses.own.add(step.argval)
             written.add(place)
-        elif step.opname in _LOADS and steps[at - 1].opname == "COPY" and _loads(steps[at - 2], own):  # self.name += 1
+        elif step.opname in _LOADS and steps[at - 1].opname == "COPY" and _loads(steps[at - 2], self_name):  # self.name += 1
             uses.own.add(step.argval)
-        elif step.opname in _LOADS and _loads(steps[at - 1], own):
+        elif step.opname in _LOADS and _loads(steps[at - 1], self_name):
             uses.own_read.add(step.argval)
             if not _only_reads(steps, at + 1):
                 uses.opened.add(step.argval)
@@ -152,7 +159,10 @@ def _short_circuit(steps: list[dis.Instruction], at: int) -> int | None:
 
 
 def _is_dropped_after(steps: list[dis.Instruction], jump: int) -> bool:
-    """Return whether the left value of an `and` or `or` is only tested, like `a` in `a and b or c`."""
+    """Return whether the left value of an `and` or `or` cannot become the value of the whole expression.
+
+    An example is `a` in `a and b or c`, which is only tested. `jump` is the position of the operator's jump.
+    """
     target = _target(steps, jump)
     following = _short_circuit(steps, target)
     if following is None:
@@ -180,11 +190,13 @@ def _only_fills(steps: list[dis.Instruction], at: int) -> bool:
 
 
 def _loads(step: dis.Instruction, variable: str) -> bool:
+    """Return whether an instruction leaves this variable on top of the stack. One instruction may load two variables."""
     last = step.argval[-1] if isinstance(step.argval, tuple) and step.argval else step.argval
     return ("LOAD_FAST" in step.opname or step.opname == "LOAD_DEREF") and last == variable
 
 
 def _instructions(member: Any, depth: int = 4) -> Iterator[dis.Instruction]:
+    """Yield the instructions of a method or property, with those of its nested functions and of the functions that it wraps."""
     if isinstance(member, Method):
         yield from _instructions(member.method)
     elif isinstance(member, property):

@@ -34,10 +34,13 @@ class OverdueError(Exception):
 
 
 async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a request whose own time limit may end long after `deadline`.
+    """Return the result of a request, but wait at most until `GRACE_S` after `deadline`.
+
+    The request's own time limit may end much later.
 
     Raises:
-        OverdueError: The request was cancelled, or goes on in a thread if it blocks.
+        OverdueError: The time is over. With asyncio, the request is cancelled. A blocking request
+            continues in its thread.
     """
     if deadline == math.inf:
         return await request
@@ -97,11 +100,14 @@ def ttl_in_ms(ttl_s: float) -> int:
 
 
 class Line(OrderedDict[Hashable, "Place"]):
-    """The places of a line by name, and what the waiters for a lock tell each other.
+    """The callers of one process that wait for the same thing: their places by name, in order.
+
+    Only the waiters for a lock use the attributes (see "Hand-over" in locks.py).
 
     Attributes:
         holder: The name of the latest caller that has left the line with the lock.
-        mark: An index and a time. Each lease of the line with a higher index began after that time.
+        mark: The newest log index that a read of the lock has seen, and the time at which that read was
+            sent. A lease with a higher index began after that time.
     """
 
     holder = ""
@@ -159,6 +165,7 @@ class Place:
             return next(reversed(self.line))
 
     def leave(self) -> None:
+        """Leave the line. If that makes another caller the first, wake it."""
         if self._lines is not _LINES.get():  # a copy in a forked child
             return
         with self._lines.guard:
@@ -195,7 +202,7 @@ class Watch:
     """The successive results of one query."""
 
     def __init__(self, client: Watcher, request: Request, last: bytes | None = None) -> None:
-        """Create the watch. `last` is an encoded result that the caller need not be told."""
+        """Create the watch. `last` is an encoded result that the caller already has, so `next` waits for another."""
         self._client = client
         self._request = request
         self._last = last

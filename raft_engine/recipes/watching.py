@@ -62,7 +62,8 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         Rejected: An argument does not fit its annotation.
         RuntimeError: The caller is a command or a query.
     """
-    queries: dict[object, Query[..., Any]] = {  # no constant, because mypy cannot type one within the cycle of imports
+    # This table is local, because mypy cannot type it at module level within the cycle of imports.
+    queries: dict[object, Query[..., Any]] = {
         SharedCounter.value: Shared._counter_value,
         SharedDict.get: Shared._dict_get,
         SharedDict.items: Shared._dict_items,
@@ -72,10 +73,12 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         SharedLock.inspect: Shared._lock_info,
     }
     if isinstance(read, functools.partial) and read.args and isinstance(query := read.args[0], Query):
+        # `app.some_query` is `partial(app.raft_send, query)`.
         app = cast("Any", read.func).__self__
         arguments = query.arguments(app, read.args[1:] + args, read.keywords | kwargs)
         request = Request(app.raft_codec, query, arguments, WATCHED)
     elif query := queries.get(getattr(read, "__func__", None)):
+        # This is a bound method of a shared item, such as `counter.value`.
         app = read.__self__._shared
         arguments = inspect.signature(read).bind(*args, **kwargs).arguments
         default = arguments.pop("default", None)
@@ -103,7 +106,9 @@ class Changes(Generic[R]):
         self._client = client
         self._request = request
         self._fingerprint: bytes | None = None
+        """Identifies the bytes of the latest reply."""
         self._content: Hashable = None
+        """The data of the latest value (`_content_of`). Replies with other bytes may have the same data."""
         self._is_closed = False
         self._signal: Signal | None = None
         """Wakes the step that is in progress."""
@@ -134,17 +139,18 @@ class Changes(Generic[R]):
         return await self._step()
 
     async def _step(self) -> R:
+        """Poll until the value differs from the previous one, and return it."""
         if self._signal is not None:
             raise RuntimeError("another task or thread is waiting for this watch; call watch() once for each of them")
         try:
             self._signal = self._client.style.signal()
             while not self._is_closed and (reply := await self._retried_reply(self._signal)) is not None:
-                found = fingerprint(reply.value)
-                if found == self._fingerprint:
+                new_fingerprint = fingerprint(reply.value)
+                if new_fingerprint == self._fingerprint:
                     continue
                 decode = functools.partial(self._decode, reply)
                 value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
-                self._fingerprint = found
+                self._fingerprint = new_fingerprint
                 if content != self._content:
                     self._content = content
                     return value
