@@ -45,8 +45,11 @@ class Tally:
     kinds: Counter[str] = field(default_factory=Counter)
     pairs: Counter[tuple[str, str]] = field(default_factory=Counter)
     failed: list[int] = field(default_factory=list)
+    """The seeds that failed."""
     failure: str = ""
+    """The message of a single seed's failure. A sum does not keep it."""
     hashes: dict[int, str] = field(default_factory=dict)
+    """The hash of each seed's trace. Equal hashes mean equal runs."""
 
     def add(self, other: Tally) -> None:
         self.seeds += other.seeds
@@ -128,7 +131,7 @@ def missing(total: Tally, hours: float) -> list[str]:
 
 
 def repeat(seeds: Iterable[int], setting: Setting, total: Tally) -> list[str]:
-    """Run seeds again in a process with another hash seed. Return the seeds with another result."""
+    """Run seeds again in a process with another hash seed. Return a complaint for each seed whose run differs."""
     run = partial(tally_of, setting=setting)
     # a new process draws a new hash seed
     with multiprocessing.get_context("spawn").Pool(2) as pool:

@@ -41,18 +41,18 @@ ROOT: Final = Path(__file__).parents[2]
 
 @dataclass(frozen=True)
 class FailureReport:
-    """A failure with its explanation. `str(report)` is the text, and `command` repeats this exact
-    run if it is known.
-    """
+    """A failure with its explanation. `str(report)` is the text."""
 
     schedule: Schedule
     """The schedule that failed first."""
     first: SimulationFailed
+    """The failure of `schedule`."""
     minimised: Minimised
     chart: str
     code: str
     """The version of the code: a commit or a release."""
     command: str = ""
+    """The command line that repeats the minimised run, or "" if it is not known."""
 
     def __str__(self) -> str:
         failure = self.minimised.failure
@@ -74,17 +74,17 @@ class FailureReport:
         return "\n".join(lines)
 
     def _schedule(self) -> list[str]:
-        small = self.minimised
+        minimised = self.minimised
         failure = self.minimised.failure
-        head = f"schedule        {_size(failure, small.schedule)}"
-        if small.trials:
+        head = f"schedule        {_size(failure, minimised.schedule)}"
+        if minimised.trials:
             proof = (
                 "each of them is needed"
-                if small.is_minimal
+                if minimised.is_minimal
                 else "the search timed out before it had tried leaving out each fault"
             )
             head += f" (at first {_size(self.first, self.schedule)})"
-            tried = f"                {small.trials} shorter ones tried in {small.took_s:.0f} s"
+            tried = f"                {minimised.trials} shorter ones tried in {minimised.took_s:.0f} s"
             lines = [head, f"{tried}: {proof}" if failure.serials else tried]
         else:
             lines = [f"{head}, no shorter one was looked for"]
@@ -137,8 +137,8 @@ def explain(
     again = failure_of(run, small.schedule, watch)
     assert again is not None, f"{small.schedule} failed only once, so the same seed does not give the same run"
     picture = chart(recorder, nodes, small.failure.happened, WIDTH) if nodes else "no node was recorded"
-    typed = command(small.schedule, small.failure) if command is not None else ""
-    return FailureReport(schedule, failure, small, picture, code_version(), typed)
+    command_line = command(small.schedule, small.failure) if command is not None else ""
+    return FailureReport(schedule, failure, small, picture, code_version(), command_line)
 
 
 def selection(schedule: Schedule, failure: SimulationFailed) -> str:
@@ -156,13 +156,13 @@ def selection(schedule: Schedule, failure: SimulationFailed) -> str:
 
 def numbers(serials: Iterable[int]) -> str:
     """Return serials as `3,7,10..12`."""
-    parts: list[list[int]] = []
+    ranges: list[range] = []
     for serial in sorted(set(serials)):
-        if parts and parts[-1][-1] == serial - 1:
-            parts[-1][1:] = [serial]
+        if ranges and ranges[-1].stop == serial:
+            ranges[-1] = range(ranges[-1].start, serial + 1)
         else:
-            parts.append([serial])
-    return ",".join("..".join(map(str, part)) for part in parts)
+            ranges.append(range(serial, serial + 1))
+    return ",".join(str(part[0]) if len(part) == 1 else f"{part[0]}..{part[-1]}" for part in ranges)
 
 
 def parse_numbers(text: str) -> frozenset[int]:
@@ -173,11 +173,11 @@ def parse_numbers(text: str) -> frozenset[int]:
     """
     if text == "none":
         return frozenset()
-    found: set[int] = set()
+    serials: set[int] = set()
     for part in text.split(","):
         first, _, last = part.partition("..")
-        found.update(range(int(first), int(last or first) + 1))
-    return frozenset(found)
+        serials.update(range(int(first), int(last or first) + 1))
+    return frozenset(serials)
 
 
 def code_version() -> str:

@@ -76,7 +76,7 @@ _KINDS: dict[str, Sequence[float]] = {
     "losses_per_s": [0.1, 0.3],
     "changes_per_s": [0.3, 0.5],
 }
-"""Each kind of fault, with its possible rates."""
+"""Each kind of fault, with its possible rates from the lowest to the highest."""
 
 _COPY_KINDS: dict[str, Sequence[float]] = {
     "copies_per_s": [0.3, 0.7],
@@ -88,9 +88,7 @@ _COPY_KINDS: dict[str, Sequence[float]] = {
 """What operators do to directories and machines."""
 
 _RESETS = (0.0, 0.3, 1.5)
-"""How often connections are reset. The rate is chosen separately, for every profile except the
-focused ones.
-"""
+"""The possible rates of connection resets. Every seed draws one, except in the mode "focus"."""
 _MEMBERSHIP = {"losses_per_s", "changes_per_s"}
 _TARGETED = [
     "contests_per_s",
@@ -104,7 +102,7 @@ _TARGETED = [
     "partitions_per_s",
     "triggers_per_s",
 ]
-"""Each focused profile tests one guarantee."""
+"""The kinds of which a seed in the mode "focus" has exactly one."""
 _TIMEOUTS = [(150, 300, 50), (150, 200, 50), (1000, 2000, 100)]
 """The shortest and longest election timeout, and the heartbeat interval. The last set is etcd's
 default, whose longest timeout is twice the shortest.
@@ -114,8 +112,9 @@ default, whose longest timeout is twice the shortest.
 def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return the fault profile of `seed`. `nodes` fixes the size of the cluster.
 
-    Some seeds have most kinds of faults at once, and some have a few. Others have a single kind at
-    a high rate, because other faults can hide its effects.
+    The seed draws one of three modes. A "storm" has most kinds of faults at once, and "mixed" has four
+    kinds. "focus" has a single kind, because other faults can hide its effects. The last two modes use only
+    the two highest rates of a kind.
     """
     chance = _stream("weather", seed)
     choose = chance.choice
@@ -138,7 +137,7 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
         resets_per_s=0.0 if mode == "focus" else _stream("resets", seed).choice(_RESETS),
         starvations_per_s=_stream("starvations", seed).choice([0.0, 0.0, 0.0, 1.0]),
     )
-    built_after, kept = _log_bounds_of(seed)
+    snapshot_after_bytes, kept_bytes = _log_bounds_of(seed)
     config = Config(
         election_timeout_min_ms=shortest,
         election_timeout_max_ms=longest,
@@ -149,15 +148,15 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
         snapshot_logs_since_last=choose([0, 20, 60, 200]),
         max_in_snapshot_log_to_keep=choose([0, 10]),
         snapshot_max_chunk_size_bytes=choose([500, 4000, 1 << 20]),
-        snapshot_log_bytes_since_last=built_after,
-        max_in_snapshot_log_bytes_to_keep=kept,
+        snapshot_log_bytes_since_last=snapshot_after_bytes,
+        max_in_snapshot_log_bytes_to_keep=kept_bytes,
         # Simulated clients are slow, so only a long linger combines many requests.
         replication_linger_ms=_stream("linger", seed).choice([0, 5, 40]),
     )
     spares = 2 if "changes_per_s" in happening else 0
     size = nodes or choose([3, 3, 3, 4, 5])
     if nodes is None and seed % 10 == 2:
-        size = 6 + seed // 10 % 2  # larger clusters cost more time than they are worth
+        size = 6 + seed // 10 % 2  # only one seed in ten has 6 or 7 nodes, because large clusters run slowly
     return FaultProfile(size, spares, faults, config)
 
 
@@ -196,7 +195,9 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     profile = profile_of(seed, nodes)
     chance = _stream("copies weather", seed)
     rates = {kind: _KINDS[kind][0] if chance.random() < 0.25 else 0.0 for kind in sorted(_KINDS)}
-    rates |= {kind: chance.choice(also) if chance.random() < 0.7 else 0.0 for kind, also in sorted(_COPY_KINDS.items())}
+    rates |= {
+        kind: chance.choice(choices) if chance.random() < 0.7 else 0.0 for kind, choices in sorted(_COPY_KINDS.items())
+    }
     rates |= {"rejoins_per_s": 0.5 if rates["undone_wipes_per_s"] else 0.0, "changes_per_s": rates["changes_per_s"] / 3}
     rates["resumes_per_s"] = _stream("resumes", seed).choice([0.0, 0.5])
     rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(profile.faults.delay_ms_max, 20.0)}

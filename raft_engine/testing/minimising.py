@@ -25,7 +25,7 @@ from raft_engine.testing.sim.faults import SERIALS_EACH, AllBut, is_of_a_link
 from raft_engine.testing.sim.node import Watch
 
 SHORTEST_CUT_S = 0.05
-"""The precision with which the length of a run is searched, where only trials can find it."""
+"""The binary search for the shortest failing run stops when its bounds are this close."""
 
 
 @dataclass(frozen=True)
@@ -124,11 +124,11 @@ class _Search:
             return
         if self.failure.phase == ANSWERS and self.best.heal:
             self._try(replace(self.best, heal=False))
-        least = 0.0
-        while self.failure.phase != FAULTS and self.best.seconds - least > SHORTEST_CUT_S:
-            middle = round((least + self.best.seconds) / 2, 3)
+        passing_s = 0.0  # the longest run that is known not to show the failure
+        while self.failure.phase != FAULTS and self.best.seconds - passing_s > SHORTEST_CUT_S:
+            middle = round((passing_s + self.best.seconds) / 2, 3)
             if not self._try(replace(self.best, seconds=middle)):
-                least = middle
+                passing_s = middle
 
     def _cut_at_failure(self) -> None:
         if self.failure.phase == FAULTS:
@@ -136,21 +136,25 @@ class _Search:
             self.best = replace(self.best, seconds=min(seconds, self.best.seconds), heal=False)
 
     def leave_out(self) -> None:
-        """Leave out as many faults as possible."""
-        if not self.failure.serials or self._only(()):
+        """Leave out as many faults as possible: all, then whole kinds, then ever smaller parts of the rest.
+
+        A trial that still fails replaces `best` and `failure`, so `failure.serials` shrinks meanwhile.
+        """
+        if not self.failure.serials or self._try_only(()):
             return
         for group in _groups(self.failure.serials):
-            self._only([serial for serial in self.failure.serials if serial not in group])
+            self._try_only([serial for serial in self.failure.serials if serial not in group])
         parts = 2
         while kept := self.failure.serials:
-            if any(self._only(rest) for rest in _without_each_part(kept, parts)):
+            if any(self._try_only(rest) for rest in _without_each_part(kept, parts)):
                 parts = max(parts - 1, 2)
             elif parts >= len(kept):
                 return
             else:
                 parts = min(2 * parts, len(kept))
 
-    def _only(self, serials: Sequence[int]) -> bool:
+    def _try_only(self, serials: Sequence[int]) -> bool:
+        """Try the best schedule with no other faults than `serials`."""
         return self._try(replace(self.best, without=AllBut(frozenset(serials))))
 
     def _try(self, schedule: Schedule) -> bool:
@@ -184,5 +188,6 @@ def _without_each_part(serials: Sequence[int], parts: int) -> Iterator[list[int]
     matter less.
     """
     size = math.ceil(len(serials) / parts)
-    for first in range((len(serials) - 1) // size * size, -1, -size):
+    start_of_last_part = (len(serials) - 1) // size * size
+    for first in range(start_of_last_part, -1, -size):
         yield [*serials[:first], *serials[first + size :]]

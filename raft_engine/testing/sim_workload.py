@@ -65,13 +65,13 @@ class WorkloadUsers:
         self._writing = simulation.chaos.stream("writes")
         self._reading = simulation.chaos.stream("reads")
         self._data: list[bytes] = []
-        self._floor = 0
+        self._acknowledged_index = 0
         self._leader = NodeId(1)
 
     def write(self, node: SimNode | None = None) -> None:
         node = node or self._simulation.choose_node(self._leader, self._writing)
         number = len(self._data)
-        floor = self._floor
+        acknowledged_before = self._acknowledged_index
         self._data.append(self._workload.command(number, self._writing))
         if node.engine is None:
             return
@@ -81,10 +81,11 @@ class WorkloadUsers:
                 self._leader = outcome.leader or self._leader
                 return
             self.acknowledged[number] = outcome.log_id
-            self._floor = max(self._floor, outcome.log_id.index)
-            if outcome.log_id.index <= floor:
+            self._acknowledged_index = max(self._acknowledged_index, outcome.log_id.index)
+            if outcome.log_id.index <= acknowledged_before:
                 self._simulation.violated(
-                    f"client history: write {number} is at {outcome.log_id}, {floor} was acknowledged before it was asked for"
+                    f"client history: write {number} is at {outcome.log_id}, "
+                    f"{acknowledged_before} was acknowledged before it was asked for"
                 )
 
         node.feed(ClientWritesRequested([ClientWrite(node.tickets.open_write(answered), self._data[number])]))
@@ -92,15 +93,17 @@ class WorkloadUsers:
     def read(self, node: SimNode | None = None) -> None:
         node = node or self._simulation.choose_node(self._leader, self._reading)
         is_lease = self._reading.random() < 0.5
-        floor = self._floor
+        acknowledged_before = self._acknowledged_index
         asked_at = self._simulation.now
 
         def answered(outcome: Outcome) -> None:
             if not isinstance(outcome, ReadOutcome) or (is_lease and self._simulation.lease_is_void(asked_at)):
                 return
             self.reads += 1
-            if outcome.index < floor:
-                self._simulation.violated(f"client history: a read saw {outcome.index} after {floor} was acknowledged")
+            if outcome.index < acknowledged_before:
+                self._simulation.violated(
+                    f"client history: a read saw {outcome.index} after {acknowledged_before} was acknowledged"
+                )
 
         node.feed(ReadsRequested([node.tickets.open(answered)], is_lease, READ_WAIT_MS))
 

@@ -11,7 +11,7 @@ The last lines list how often each kind of fault occurred, and the pairs of kind
 together least.
 The exit code is 1 if any seed failed.
 
-During a stall of a disk, a healthy majority must resume writes within `stall_timeout_ms` and 7 seconds.
+In the profile `stalls`, a healthy majority must resume writes within `stall_timeout_ms` plus 7 seconds.
 
 `--without` and `--only` select faults by their numbers, `--minimise S` searches for S seconds, and
 `--rows N` sets the length of the chart.
@@ -94,6 +94,7 @@ def _one(options: argparse.Namespace) -> int:
     """Run one seed, or only some of its faults. Explain the failure if it fails."""
     without = (options.without or frozenset()) if options.only is None else AllBut(options.only)
     schedule = Schedule(options.seed, options.seconds, heal=not options.no_heal, without=without)
+    # A run with selected faults comes from a report, so by default it is not minimised again.
     is_exact = options.without is not None or options.only is not None or options.no_heal
     text = _explained(schedule, options, 0.0 if is_exact else BUDGET_S)
     print(text or f"seed {options.seed} passes")  # noqa: T201
@@ -104,9 +105,9 @@ def _explained(schedule: Schedule, options: argparse.Namespace, budget_s: float)
     """Return the report of a failure. Return "" if the schedule passes."""
     budget = budget_s if options.minimise is None else options.minimise
     setting = _setting(options)
-    typed = partial(command_line, setting)
-    found = explain(runner(setting), schedule, budget_s=budget, rows=options.rows, command=typed)
-    return "" if found is None else str(found)
+    command = partial(command_line, setting)
+    explanation = explain(runner(setting), schedule, budget_s=budget, rows=options.rows, command=command)
+    return "" if explanation is None else str(explanation)
 
 
 def _setting(options: argparse.Namespace) -> Setting:
@@ -127,13 +128,17 @@ def runner(setting: Setting) -> Runner:
 def command_line(setting: Setting, schedule: Schedule, failure: SimulationFailed) -> str:
     """Return the command line that repeats exactly `schedule`, which failed."""
     parts = [_PROGRAM, f"--seed {schedule.seed}", f"--seconds {schedule.seconds!r}"]
-    parts += [f"--nodes {setting.nodes}"] if setting.nodes else []
-    parts += [f"--profile {setting.profile}"] if setting.profile != "any" else []
-    parts += [] if schedule.heal else ["--no-heal"]
+    if setting.nodes:
+        parts.append(f"--nodes {setting.nodes}")
+    if setting.profile != "any":
+        parts.append(f"--profile {setting.profile}")
+    if not schedule.heal:
+        parts.append("--no-heal")
     return " ".join([*parts, selection(schedule, failure)]).rstrip()
 
 
 def _seeds(options: argparse.Namespace) -> Iterator[int]:
+    """Yield the seeds to run. With `--hours` or `--rejoins`, `--seeds` gives only the first seed."""
     seeds: range | None = options.seeds
     if options.hours is None and not options.rejoins:
         yield from seeds or range(1, 101)
@@ -146,7 +151,7 @@ def _seeds(options: argparse.Namespace) -> Iterator[int]:
 
 
 def _campaign(setting: Setting, options: argparse.Namespace) -> Tally:
-    started = said = time.monotonic()
+    started = printed_at = time.monotonic()
     total = Tally()
     for tally in tallies(_seeds(options), partial(tally_of, setting=setting), options.jobs):
         total.add(tally)
@@ -158,9 +163,9 @@ def _campaign(setting: Setting, options: argparse.Namespace) -> Tally:
                 break
         if options.rejoins and total.returns.total() >= options.rejoins and all(total.returns[way] for way in WAYS):
             break
-        if time.monotonic() - said >= 10:
-            said = time.monotonic()
-            print(f"{progress(total)}, {said - started:.0f} s", flush=True)  # noqa: T201
+        if time.monotonic() - printed_at >= 10:
+            printed_at = time.monotonic()
+            print(f"{progress(total)}, {printed_at - started:.0f} s", flush=True)  # noqa: T201
     print(f"{progress(total)}, {time.monotonic() - started:.0f} s")  # noqa: T201
     return total
 

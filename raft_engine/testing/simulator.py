@@ -41,10 +41,13 @@ __all__ = ["CALM", "MEMBERSHIP", "Faults", "Simulation"]
 
 HEAL_MS: Final = 10_000.0
 HEALS_MAX: Final = 6
-"""A node that was being restored when the faults stopped needs several healing periods."""
+"""The greatest number of periods of `HEAL_MS` in which all nodes must be repaired. A node that was being
+restored when the faults stopped needs several.
+"""
 CATCH_UP_S_MAX: Final = 60
-"""A follower is slow with one entry in each request and one request at a time. That is not a
-failure."""
+"""The virtual seconds in which all members must then catch up. This is generous, because some settings
+allow only one entry in each request and one request at a time.
+"""
 
 
 class Simulation(SimCluster):
@@ -150,11 +153,13 @@ class Simulation(SimCluster):
                 self.boot(node)
         self.reconnect_all()
         self.operators.allow_all()
+        # Wait until the operators have repaired every node.
         for _ in range(HEALS_MAX):
             self._advance(self.now + HEAL_MS)
             self.operators.allow_all()
             if not any(node.broken or node.under_repair or node.takes_no_part for node in self.nodes.values()):
                 break
+        # Write for a while, and then wait until all members have applied the same entries.
         before = len(self.acknowledged)
         for _ in range(200):
             self.clients.write()
@@ -170,8 +175,8 @@ class Simulation(SimCluster):
     def _members(self) -> list[SimNode]:
         """Return the nodes in the leader's configuration."""
         leader = self.leader()
-        known = leader.state.membership.members() if leader is not None else set()
-        return [node for node in self.nodes.values() if node.me in known]
+        peers = leader.state.membership.members() if leader is not None else set()
+        return [node for node in self.nodes.values() if node.me in peers]
 
     def _check_healed(self) -> None:
         leader = self.leader()
@@ -191,7 +196,7 @@ class Simulation(SimCluster):
             )
 
     def record(self, node: SimNode, event: Notice, commands: list[Command]) -> None:
-        """Record what a node did with an event."""
+        """Trace the node's reports, let the nemesis strike while a vote is saved, and call the watcher."""
         for command in commands:
             if isinstance(command, Report):
                 self.note(command.event, f"{node.me} {command.detail}")

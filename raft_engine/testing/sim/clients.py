@@ -12,7 +12,7 @@ Source: Jepsen (histories); dissertation 6.3 (idempotency) and 6.4 (reads).
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, Protocol, cast
+from typing import Final, NamedTuple, Protocol, cast
 
 from raft_engine.core.events import ClientWrite, ClientWritesRequested, ReadsRequested
 from raft_engine.kv.commands import Applied, Condition, ConditionFailed, encode_delete, encode_put
@@ -50,7 +50,7 @@ class ClientOperation:
         expected: The value that a cas compares with. None means that the key must not exist.
         result: For a get, the value or None. For a cas, whether it wrote. Otherwise True.
         returned_at: When the answer came, or None if there was no answer.
-        index: The revision of a write, or the applied index of a read.
+        index: The revision of a write, or the applied index of a read. For a write, 0 means unknown.
         start_number: Which start of its node served a read.
     """
 
@@ -66,6 +66,13 @@ class ClientOperation:
     result: str | bool | None = None
     index: int = 0
     start_number: int = 0
+
+
+class _Stored(NamedTuple):
+    """The value and revision of a key, as a read returned them."""
+
+    value: str
+    revision: int
 
 
 class Users(Protocol):
@@ -102,9 +109,10 @@ class Clients:
         self._writing = simulation.chaos.stream("writes")
         self._reading = simulation.chaos.stream("reads")
         self._retrying = simulation.chaos.stream("retries")
-        self._numbers = 0
+        self._write_count = 0
         self._leader = NodeId(1)
-        self._last_read: dict[str, tuple[str, int] | None] = {}
+        self._last_read: dict[str, _Stored | None] = {}
+        """The last linearizable read of each key, which the next cas expects. None means that the key was absent."""
 
     # -- writing -----------------------------------------------------------------------------------
 
@@ -114,31 +122,37 @@ class Clients:
         client = chance.randrange(CLIENTS)
         roll = chance.random()
         node = node or self._simulation.choose_node(self._leader, chance)
-        self._numbers += 1
-        number = self._numbers
+        self._write_count += 1
+        number = self._write_count
         value = f"v{number}"
-        identity = f"w{number}".encode() if chance.random() < 0.5 else None
+        idempotency_key = f"w{number}".encode() if chance.random() < 0.5 else None
         kind = "put"
         expected = None
-        known = self._last_read.get(key)
         if roll < 0.08:
             kind = "delete"
-            data = encode_delete(key.encode(), None, identity)
+            data = encode_delete(key.encode(), None, idempotency_key)
         elif roll < 0.25 and key in self._last_read:
             kind = "cas"
-            expected = known[0] if known is not None else None
-            condition = Condition(known[1]) if known is not None else Condition(absent=True)
-            data = encode_put(key.encode(), value.encode(), condition, identity)
+            stored = self._last_read[key]
+            expected = stored.value if stored is not None else None
+            condition = Condition(stored.revision) if stored is not None else Condition(absent=True)
+            data = encode_put(key.encode(), value.encode(), condition, idempotency_key)
         else:
-            data = encode_put(key.encode(), value.encode(), None, identity)
+            data = encode_put(key.encode(), value.encode(), None, idempotency_key)
         now = self._simulation.now
         operation = ClientOperation(client, kind, key, None if kind == "delete" else value, expected, now, node.node_id)
         self.history.append(operation)
-        self._submit(operation, number, data, node, 0 if identity is not None else _TRIES_MAX)
+        retries = _TRIES_MAX - 1 if idempotency_key is not None else 0
+        self._submit(operation, number, data, node, retries=retries, is_first=True)
 
-    def _submit(self, operation: ClientOperation, number: int, data: bytes, node: SimNode, tried: int) -> None:
-        """Send a write that was already sent `tried` times. At `_TRIES_MAX`, the write is not retried."""
-        is_first = tried in {0, _TRIES_MAX}
+    def _submit(
+        self, operation: ClientOperation, number: int, data: bytes, node: SimNode, *, retries: int, is_first: bool
+    ) -> None:
+        """Send a write, and send it again up to `retries` times while its outcome is unknown.
+
+        If the first attempt certainly had no effect, the write leaves the history. The refusal of a later
+        attempt proves nothing, because an earlier attempt may have taken effect.
+        """
         if node.engine is None:
             if is_first:
                 remove_latest(self.history, operation)
@@ -151,10 +165,13 @@ class Clients:
                 remove_latest(self.history, operation)
                 if outcome.leader is not None:
                     self._leader = outcome.leader
-            elif tried + 1 < _TRIES_MAX:
+            elif retries:
                 chance = self._retrying
-                again = self._simulation.choose_node(self._leader, chance)
-                self._simulation.at(chance.random() * 300.0, lambda: self._submit(operation, number, data, again, tried + 1))
+                next_node = self._simulation.choose_node(self._leader, chance)
+                self._simulation.at(
+                    chance.random() * 300.0,
+                    lambda: self._submit(operation, number, data, next_node, retries=retries - 1, is_first=False),
+                )
 
         ticket = node.tickets.open_write(answered)
         node.feed(ClientWritesRequested([ClientWrite(ticket, data)]))
@@ -168,8 +185,7 @@ class Clients:
         self.acknowledged[number] = outcome.log_id
         self.acknowledged_index = max(self.acknowledged_index, outcome.log_id.index)
         if isinstance(result, ConditionFailed) and result.duplicate:
-            # The cas failed at its first position in the log, and the answer does not name that
-            # position.
+            # This answers the retry of a cas that failed at an earlier, unknown position in the log.
             operation.index = 0
         is_cas = operation.kind == "cas"
         operation.result = isinstance(result, Applied) or not is_cas
@@ -194,9 +210,9 @@ class Clients:
             mode = "stale"
         operation = ClientOperation(client, "get", key, None, None, self._simulation.now, node.node_id, mode)
         if mode == "stale":
-            self._see(operation, node)
+            self._answer_read(operation, node)
             return
-        floor = self.acknowledged_index
+        acknowledged_before = self.acknowledged_index
         asked_at = self._simulation.now
 
         def answered(outcome: Outcome) -> None:
@@ -205,16 +221,16 @@ class Clients:
             if mode == "lease" and self._simulation.lease_is_void(asked_at):
                 return  # a clock has jumped, so the lease guarantees nothing
             self.reads += 1
-            if outcome.index < floor:
+            if outcome.index < acknowledged_before:
                 self._simulation.violated(
-                    f"client history: a read by {mode} saw {outcome.index} after {floor} was acknowledged"
+                    f"client history: a read by {mode} saw {outcome.index} after {acknowledged_before} was acknowledged"
                 )
-            self._see(operation, node)
+            self._answer_read(operation, node)
 
         ticket = node.tickets.open(answered)
         node.feed(ReadsRequested([ticket], mode == "lease", READ_WAIT_MS))
 
-    def _see(self, operation: ClientOperation, node: SimNode) -> None:
+    def _answer_read(self, operation: ClientOperation, node: SimNode) -> None:
         """Answer a read from the node's store, and add it to the history."""
         store = node.machine.inner
         assert isinstance(store, MemoryStore)
@@ -225,9 +241,9 @@ class Clients:
         operation.returned_at = self._simulation.now
         self.history.append(operation)
         if operation.mode != "stale":
-            self._last_read[operation.key] = None if item is None else (item[0].decode(), item[1])
+            self._last_read[operation.key] = None if item is None else _Stored(item[0].decode(), item[1])
 
-    # -- their replies, as a whole -----------------------------------------------------------------
+    # -- checking the whole history ----------------------------------------------------------------
 
     def check(self) -> None:
         """Check that the answers fit one register for each key, and that every read saw a state of
@@ -247,45 +263,50 @@ class Clients:
             (index, key.decode(), None if value is None else value.decode())
             for index, key, value in self._simulation.checks.writes()
         ]
-        self._fit_the_log()
-        stale = []
-        other = []
+        self._check_real_time_order()
+        stale_reads = []
+        linearizable_reads = []
         for number, item in enumerate(self.history):
             if item.mode == "stale":
-                stale.append(StaleRead(("stale", item.node, item.start_number), item.key, item.result, item.index))
+                stale_reads.append(StaleRead(("stale", item.node, item.start_number), item.key, item.result, item.index))
             elif item.kind == "get":
-                other.append(StaleRead(("other", number), item.key, item.result, item.index))
-        for reads in (stale, other):
+                # Each of these reads is a reader of its own, so only its value is compared with the log.
+                linearizable_reads.append(StaleRead(("other", number), item.key, item.result, item.index))
+        for reads in (stale_reads, linearizable_reads):
             verdict = check_stale(reads, writes)
             assert verdict.ok, f"client history: {verdict}"
-        answered = [_as_operation(item) for item in self.history if item.mode != "stale"]
-        verdict = check(answered, _WORK_MAX)
+        operations = [_as_operation(item) for item in self.history if item.mode != "stale"]
+        verdict = check(operations, _WORK_MAX)
         assert verdict.ok or verdict.undecided, f"client history: {verdict}"
 
-    def _fit_the_log(self) -> None:
+    def _check_real_time_order(self) -> None:
         """Check that an operation which was answered before another operation was called has taken
         effect before that other operation.
+
+        The check walks through all calls and returns in the order of time. At each call, it notes the
+        newest operation: the one with the highest index that has returned so far.
         """
-        floor = 0
-        last = None
-        calls = [(item.invoked_at, 1, number) for number, item in enumerate(self.history) if _is_placed(item)]
-        ends = [(item.returned_at or 0.0, 0, number) for number, item in enumerate(self.history) if _is_placed(item)]
-        # Operations that touch at one instant are concurrent: an end at the time of a call counts
-        # after the call.
-        floors: dict[int, tuple[int, ClientOperation | None]] = {}
-        for _time, is_call, number in sorted([*calls, *ends], key=lambda event: (event[0], -event[1], event[2])):
-            item = self.history[number]
-            if is_call:
-                floors[number] = floor, last
+        events = []
+        for number, item in enumerate(self.history):
+            if _is_placed(item):
+                events.append((item.invoked_at, "call", number))
+                events.append((item.returned_at or 0.0, "return", number))
+        newest: ClientOperation | None = None
+        newest_at_call: dict[int, ClientOperation | None] = {}
+        # At one instant, "call" sorts before "return", so operations that only touch count as concurrent.
+        for _time, event, number in sorted(events):
+            if event == "call":
+                newest_at_call[number] = newest
                 continue
-            before, other = floors[number]
-            least = before if item.kind == "get" else before + 1
+            item = self.history[number]
+            earlier = newest_at_call[number]
+            earlier_index = 0 if earlier is None else earlier.index
+            least = earlier_index if item.kind == "get" else earlier_index + 1
             assert item.index >= least, (
-                f"client history: {item} took effect before {other}, which was over when it was called"
+                f"client history: {item} took effect before {earlier}, which was over when it was called"
             )
-            if item.index > floor:
-                floor = item.index
-                last = item
+            if item.index > (0 if newest is None else newest.index):
+                newest = item
 
 
 def _is_placed(operation: ClientOperation) -> bool:
@@ -298,5 +319,13 @@ def _is_placed(operation: ClientOperation) -> bool:
 def _as_operation(operation: ClientOperation) -> Operation:
     action: Action = cast("Action", operation.kind)
     result = operation.result if action in {"get", "cas"} else None
-    times = (operation.invoked_at, operation.returned_at)
-    return Operation(operation.client, action, operation.key, *times, operation.value, operation.expected, result)
+    return Operation(
+        process=operation.client,
+        action=action,
+        key=operation.key,
+        called=operation.invoked_at,
+        returned=operation.returned_at,
+        argument=operation.value,
+        expected=operation.expected,
+        result=result,
+    )

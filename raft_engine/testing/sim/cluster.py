@@ -25,7 +25,9 @@ from raft_engine.types.messages import RESPONSES, AppendRequest, Message, Snapsh
 
 TRACE_LINES: Final = 400
 BLOCKED_MS: Final = 5000.0
-"""A packet that never passes blocks all later messages, until TCP gives up the connection after this time."""
+"""How long a direction of a link stays blocked after it has dropped a large packet. TCP repeats that packet,
+and delivers nothing after it, until it gives up the connection.
+"""
 
 
 class SimCluster(ABC):
@@ -53,7 +55,8 @@ class SimCluster(ABC):
         self.clones: list[SimNode] = []
         """Second processes of nodes, at other addresses."""
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
-        self._serial = 0
+        self._scheduled_count = 0
+        """Breaks ties in the queue, so that actions of the same time run in the order of their scheduling."""
         self._violation = ""
         self._leases_void_until = float("-inf")
 
@@ -64,8 +67,8 @@ class SimCluster(ABC):
 
     def at(self, delay_ms: float, action: Callable[[], None]) -> None:
         """Do `action` after `delay_ms` of virtual time."""
-        self._serial += 1
-        heapq.heappush(self._queue, (self.now + delay_ms, self._serial, action))
+        self._scheduled_count += 1
+        heapq.heappush(self._queue, (self.now + delay_ms, self._scheduled_count, action))
 
     def repeat(self, name: str, rate: float, action: Callable[[], None]) -> None:
         """Run `action` about `rate` times a second until the faults end, at times from the random stream `name`."""
@@ -114,6 +117,7 @@ class SimCluster(ABC):
         self._leases_void_until = self.now + 3 * self.config.election_timeout_max_ms
 
     def lease_is_void(self, since: float | None = None) -> bool:
+        """Return whether a clock jump excuses a lease read that began at `since` (by default now)."""
         return (self.now if since is None else since) < self._leases_void_until
 
     # -- nodes -------------------------------------------------------------------------------------
@@ -197,8 +201,9 @@ class SimCluster(ABC):
                 self._reconnect(one)
 
     def _reconnect(self, one: SimNode) -> None:
-        known = one.handshakes.boots.known if one.handshakes is not None else {}
-        for peer in sorted(one.state.membership.members() or known):
+        """Tell `one` which peers it can reach. A wiped node knows no members, and dials the peers that it has met."""
+        met_peers = one.handshakes.boots.known if one.handshakes is not None else {}
+        for peer in sorted(one.state.membership.members() or met_peers):
             other = self.nodes[peer.node_id]
             if one.node_id == peer.node_id or other.engine is None:
                 continue
@@ -206,8 +211,10 @@ class SimCluster(ABC):
                 continue
             if other.me != peer:
                 one.feed(PeerReplaced(peer, other.me.incarnation))
-            elif peer not in one.state.connected and (one.handshakes is None or one.handshakes.dial(other)):
-                one.feed(PeerConnected(peer))
+            elif peer not in one.state.connected:
+                is_accepted = one.handshakes is None or one.handshakes.dial(other)
+                if is_accepted:
+                    one.feed(PeerConnected(peer))
             if one.engine is None:  # the event has ended its process
                 return
 
@@ -226,6 +233,7 @@ class SimCluster(ABC):
         """Send a message to one incarnation of a node. Drop the message if another incarnation runs there."""
         other: Process = self.nodes[target.node_id]
         if node.handshakes is not None and isinstance(message, RESPONSES):
+            # An answer goes to the process that connected, which may be a clone at another address.
             other = node.handshakes.accepted_from.get(target, other)
         if other.me != target or other.engine is None:
             return

@@ -1,11 +1,19 @@
 """Faults that operators cause with directories and machines: copies, moved clusters, clones, undone
 wipes, suspended machines.
 
-The limits:
+Terms:
+- A copy is *put back* when it replaces the directory on which the node runs. The node then lacks
+  everything that it has stored since the copy was made.
+- A node on a copy is *excluded*: it takes no part in Raft until the other voters have *confirmed*
+  the copy (`sim/copy_confirmation`). If they know a later run of the node, it is *fenced* instead,
+  which excludes it permanently.
+
+The faults stay within what a cluster can survive:
 - A copy is put back only while the other voters know what the copy lacks. At most a minority of the
   voters may run on copies at once, and only while every member has the incarnation of the
   configuration and an undamaged disk.
-- A copy that was taken after a regular stop trusts other such copies, so it must be the only copy.
+- A copy that was taken after a clean shutdown accepts the confirmation of other such copies. So it
+  is put back only while no other node runs on a copy.
 - All nodes continue from copies only if the copies were made when all nodes had stopped. Then
   nothing is lost, and an operator accepts them.
 - Cases that cannot be detected are left out: copies of all nodes from different moments, and a
@@ -15,8 +23,8 @@ A fenced node gets back its previous directory, if the copy has acknowledged not
 Otherwise it starts again with an empty directory.
 
 Some operators put the original directory back after a node was started on its copy. If the copy has
-participated by then, the original is outdated. Only the other voters know this, so all of them must
-have stored it durably.
+participated by then, the original is *outdated*. Only the other voters can detect that, so this fault
+waits until all of them have durably stored the boot of the copy.
 
 Source: docs/internals/design.md.
 """
@@ -44,8 +52,12 @@ NUMBERS_EACH: Final = 1_000_000
 PATIENCE_MS: Final = 1500.0
 """An operator repairs a copy that has waited for confirmation for this long."""
 CONFIRMED_MS_MAX: Final = 1500.0
+"""How long `WorstMoment` waits for the confirmation of a copy."""
+WORST_MOMENT_WRITES_MS: Final = 400.0
+"""The time that `WorstMoment` needs for its writes, before a directory is replaced."""
 
 Action = Callable[[int, random.Random], None]
+"""Causes one fault, given the fault's serial and its own random numbers."""
 
 
 class Copies:
@@ -56,10 +68,10 @@ class Copies:
         self._operators = operators
         self._returns = returns
         self._simulation = simulation
-        self._some = simulation.any_node
+        self._any_node = simulation.any_node
         self._chance = simulation.chaos.stream("copies")
-        self._copies = 0
-        self._clones = 0
+        self._copy_count = 0
+        self._clone_count = 0
 
     def plan(self, may_be_put_back: Callable[[SimNode], bool]) -> list[tuple[str, float, Action]]:
         """Return the kinds of faults, with their rates and actions."""
@@ -77,42 +89,45 @@ class Copies:
 
     def _copy(self, serial: int, dice: random.Random) -> None:
         """Copy a directory now and put the copy in its place later, mostly at the worst moment."""
-        node = self._some(dice)
+        node = self._any_node(dice)
         delay = dice.random() ** 2 * 3000
-        stops = dice.random() < 0.3
-        worst = dice.random() < 0.7
-        returns = dice.random() < 0.5
-        stays = dice.choice([0, 1000, 1000]) + dice.random() * 300
+        stops_first = dice.random() < 0.3
+        at_worst_moment = dice.random() < 0.7
+        original_returns = dice.random() < 0.5
+        copy_stays_ms = dice.choice([0, 1000, 1000]) + dice.random() * 300
         if not self._is_sound(node) or node.engine is None:
             return
         leader = self._simulation.leader()
         moment = None
-        if worst and leader is not None and leader is not node:
+        if at_worst_moment and leader is not None and leader is not node:
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
-        in_order = stops and self._stop_in_order(node)
+        is_clean_copy = False
+        if stops_first:
+            is_clean_copy = self._shut_down_cleanly(node)
         image = self._copied(node)
         me = node.me
         if node.engine is None:
             self._simulation.at(dice.random() * 300, lambda: self._simulation.restart(node))
 
         def put_back() -> None:
-            if node.me == me and not self._simulation.chaos.is_over and self._may_forget(node, alone=in_order):
-                lost = node.durable.last.index - image.durable.last.index
-                self._simulation.note_fault(
-                    serial, "copied_directory", node.me, f" loses {lost} entries, ended in order: {in_order}"
-                )
-                self._returns.begin(node, COPIED)
-                self._put_in_place(node, image)
-                original = node.previous_disk
-                self._simulation.boot(node)
-                if returns and original is not None:
-                    self._simulation.at(stays, lambda: self.put_original_back(node, image, original, dice))
+            if node.me != me or self._simulation.chaos.is_over or not self._may_forget(node, alone=is_clean_copy):
                 if moment is not None:
-                    moment.strike()
-            elif moment is not None:
-                moment.end()
+                    moment.end()
+                return
+            lost = node.durable.last.index - image.durable.last.index
+            detail = f" loses {lost} entries, ended in order: {is_clean_copy}"
+            self._simulation.note_fault(serial, "copied_directory", node.me, detail)
+            self._returns.begin(node, COPIED)
+            self._put_in_place(node, image)
+            original = node.previous_disk
+            self._simulation.boot(node)
+            if original_returns and original is not None:
+                self._simulation.at(copy_stays_ms, lambda: self.put_original_back(node, image, original, dice))
+            if moment is not None:
+                moment.strike()
 
-        self._simulation.at(delay + 400 * worst, put_back)
+        writes_ms = WORST_MOMENT_WRITES_MS if at_worst_moment else 0.0
+        self._simulation.at(delay + writes_ms, put_back)
 
     def put_original_back(
         self, node: SimNode, image: SavedDisk, original: SavedDisk, dice: random.Random, tries: int = 20
@@ -120,7 +135,8 @@ class Copies:
         """Put back the directory that the copy `image` replaced, if the node still runs on the
         copy.
 
-        If the copy has participated, choose the worst moment.
+        If the copy has participated, do it at the worst moment. If the limits do not allow that yet,
+        try again up to `tries` times.
         """
         simulation = self._simulation
         leader = self._simulation.leader()
@@ -131,7 +147,7 @@ class Copies:
             self._go_back(node, original)
         elif leader is not None and leader is not node and self._may_be_outdated(node):
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=True)
-            simulation.at(400.0, lambda: self._outdate(node, image, original, moment))
+            simulation.at(WORST_MOMENT_WRITES_MS, lambda: self._outdate(node, image, original, moment))
         elif tries:
             simulation.at(200.0, lambda: self.put_original_back(node, image, original, dice, tries - 1))
 
@@ -155,11 +171,11 @@ class Copies:
         if leader is None or not self._operators.all_healthy(leader) or node.handshakes is None:
             return False
         members = leader.state.membership.members() - {node.me}
-        stored = [self._simulation.nodes[peer.node_id].data_dir for peer in sorted(members)]
-        start = (node.me, node.handshakes.boots.mine[0])
+        data_dirs = [self._simulation.nodes[peer.node_id].data_dir for peer in sorted(members)]
+        boot = node.handshakes.boots.mine[0]
         return all(
-            data_dir is not None and start in {(item.peer, item.boot) for item in data_dir.identity.known}
-            for data_dir in stored
+            data_dir is not None and any(item.peer == node.me and item.boot == boot for item in data_dir.identity.known)
+            for data_dir in data_dirs
         )
 
     def _move(self, serial: int, dice: random.Random) -> None:
@@ -177,12 +193,13 @@ class Copies:
 
     def _copied(self, node: SimNode) -> SavedDisk:
         """Return copies of all files of a node, with the data that were durable at this time."""
-        self._copies += 1
+        self._copy_count += 1
         return SavedDisk(
-            node.disk.copied_files(self._copies * NUMBERS_EACH), node.durable.copy(), tuple(node.unreported), node.me
+            node.disk.copied_files(self._copy_count * NUMBERS_EACH), node.durable.copy(), tuple(node.unreported), node.me
         )
 
     def _put_in_place(self, node: SimNode, image: SavedDisk) -> None:
+        """Stop the node, and replace its directory with `image`. The old one becomes its `previous_disk`."""
         if node.engine is not None:
             self._simulation.stop(node)
         self._simulation.checks.lost.append((node.me, node.durable))
@@ -198,8 +215,10 @@ class Copies:
         node.forget_copy()
         self._simulation.boot(node)
 
-    def _stop_in_order(self, node: SimNode) -> bool:
-        """Stop a node after it has written everything. Return whether the node stopped in this way."""
+    def _shut_down_cleanly(self, node: SimNode) -> bool:
+        """Shut a node down cleanly, and return whether that succeeded. A node with pending writes keeps
+        running, and a node whose disk fails meanwhile crashes.
+        """
         data_dir = node.data_dir
         if node.unreported or data_dir is None:
             return False
@@ -215,10 +234,10 @@ class Copies:
     # -- clones ------------------------------------------------------------------------------------
 
     def _clone(self, serial: int, dice: random.Random) -> None:
-        """Start a second process on copied files or on an image of the machine. A process cannot
-        detect an image by itself.
+        """Run a second process of a node for a while, on copied files or on an image of the whole
+        disk. An image keeps the file numbers, so its process cannot detect that it is a copy.
         """
-        node = self._some(dice)
+        node = self._any_node(dice)
         is_image = dice.random() < 0.5
         lasts = dice.random() * 4000
         if node.handshakes is None or not self._is_sound(node) or self._is_alone(node):
@@ -235,8 +254,8 @@ class Copies:
 
     def start_clone(self, node: SimNode, *, is_image: bool) -> SimNode:
         """Start a second process of a node at another address. Return it."""
-        self._clones += 1
-        clone = SimNode(self._simulation, node.node_id, self._clones)
+        self._clone_count += 1
+        clone = SimNode(self._simulation, node.node_id, self._clone_count)
         image = self._copied(node)
         if is_image:
             disk = node.disk.copy()
@@ -252,7 +271,7 @@ class Copies:
 
     def _undo(self, serial: int, dice: random.Random) -> None:
         """Restore the data that a random wipe has retired, if the node permits it."""
-        node = self._some(dice)
+        node = self._any_node(dice)
         roll = dice.random()
         if not self._is_sound(node):
             return
@@ -278,7 +297,7 @@ class Copies:
 
     def _suspend(self, serial: int, dice: random.Random) -> None:
         leader = self._simulation.leader()
-        node = leader if leader is not None and dice.random() < 0.5 else self._some(dice)
+        node = leader if leader is not None and dice.random() < 0.5 else self._any_node(dice)
         lasts = self._simulation.config.election_timeout_max_ms * (1 + 2 * dice.random())
         node.paused_until = max(node.paused_until, self._simulation.now + lasts)
         self._simulation.note_fault(serial, "suspension", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
@@ -286,45 +305,44 @@ class Copies:
     # -- operators ---------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """Repair nodes that are excluded."""
+        """Repair excluded nodes, as an operator would. This is called regularly."""
         simulation = self._simulation
         for node in simulation.nodes.values():
             if self._knows_no_member(node):
-                self._begin_anew(node)
+                self._replace_with_empty(node)
                 return
-        away = [node for node in simulation.nodes.values() if node.takes_no_part]
-        if not away:
+        excluded = [node for node in simulation.nodes.values() if node.takes_no_part]
+        if not excluded:
             return
-        if all(node in away or self._has_no_vote(node) for node in simulation.nodes.values()):
-            if all(self._waits_long(node) for node in away):
-                for node in away:
-                    self._accept(node)
-            return
-        self._repair(away)
+        some_voter_remains = any(node not in excluded and not self._has_no_vote(node) for node in simulation.nodes.values())
+        if some_voter_remains:
+            self._repair(excluded)
+        elif all(self._waits_long(node) for node in excluded):
+            for node in excluded:
+                self._accept(node)
 
-    def _repair(self, away: list[SimNode]) -> None:
-        """Give each fenced node its previous directory back, or accept its copy if the node has
-        waited long without a leader.
+    def _repair(self, excluded: list[SimNode]) -> None:
+        """Repair each excluded node with the first remedy that fits: its previous directory, the
+        acceptance of its copy, or an empty directory. At most one node gets an empty directory.
         """
         simulation = self._simulation
-        for node in away:
+        for node in excluded:
             confirming = node.confirming
             if confirming is None or node.under_repair:
                 continue
             has_no_source = simulation.leader() is None and node.previous_disk is None
+            is_stuck = confirming.needs_a_person or (len(excluded) > 1 and self._waits_long(node))
             if confirming.is_fenced and node.previous_disk is not None:
                 simulation.note("put_back", f"{node.me} gets the directory on which it ran last")
                 self._go_back(node, node.previous_disk)
             elif not confirming.is_fenced and has_no_source and self._waits_long(node):
                 self._accept(node)  # this copy was made while all nodes were stopped
-            elif confirming.is_fenced or confirming.needs_a_person or (len(away) > 1 and self._waits_long(node)):
-                self._begin_anew(node)
+            elif confirming.is_fenced or is_stuck:
+                self._replace_with_empty(node)
                 return
 
     def _accept(self, node: SimNode) -> None:
-        """Accept copies that were made while all nodes were stopped. An operator confirms that
-        these copies are the newest.
-        """
+        """Restart a node after `accept-copy`, with which an operator declares that its copy is the newest."""
         self._simulation.stop(node)
         if self._run_offline(node, DataDir.accept_copy, "accept_failed"):
             node.takes_no_part = False
@@ -350,7 +368,8 @@ class Copies:
             node.end()
         return True
 
-    def _begin_anew(self, node: SimNode) -> None:
+    def _replace_with_empty(self, node: SimNode) -> None:
+        """Give a node an empty directory, but only while another node leads and none is under repair."""
         leader = self._simulation.leader()
         if leader not in {None, node} and not any(other.under_repair for other in self._simulation.nodes.values()):
             self._operators.lose(node, self._chance)
@@ -374,7 +393,7 @@ class Copies:
     def _waits_long(self, node: SimNode) -> bool:
         return node.confirming is not None and self._simulation.now > node.confirming.since + PATIENCE_MS
 
-    # -- the budget --------------------------------------------------------------------------------
+    # -- the limits --------------------------------------------------------------------------------
 
     def _is_sound(self, node: SimNode) -> bool:
         return not (node.under_repair or node.broken or node.is_rotten or node.needs_reboot or node.takes_no_part)
@@ -393,11 +412,11 @@ class Copies:
         if any(nodes[peer.node_id].me != peer for peer in members):
             return False
         minority = min((len(config) - 1) // 2 for config in configs)
-        away_max = min(minority, 1 if alone else len(nodes))
-        return sum(map(_is_away, nodes.values())) < away_max
+        at_risk_max = min(minority, 1) if alone else minority
+        return sum(map(_may_lack_data, nodes.values())) < at_risk_max
 
 
-def _is_away(node: SimNode) -> bool:
+def _may_lack_data(node: SimNode) -> bool:
     """Return whether a quorum cannot count on the node's data."""
     return node.takes_no_part or node.is_put_back or node.is_outdated or _recovers(node)
 
@@ -410,47 +429,51 @@ def _recovers(node: SimNode) -> bool:
 class WorstMoment:
     """Makes the loss of a copy's entries as dangerous as possible.
 
-    After the copy is made, a minority is cut off, so only the copied node and the leader hold new
-    writes. Then the leader dies. That happens either when the copy is put in place, or when the
-    other voters have confirmed the copy and the minority has not received anything yet.
+    The constructor cuts off a minority of the other nodes and schedules writes. So the quorum for these
+    writes needs `node`, whose copy lacks them. After the copy is put in place, `strike` kills the leader.
+    If the node participated too early, it could now help the minority to elect a leader without the writes.
+
+    With `is_early`, the leader dies at once. Otherwise the minority is first reconnected to every node
+    but the leader, so that it can confirm the copy, and the leader dies after the confirmation.
     """
 
     def __init__(
         self, simulation: SimCluster, clients: Users, leader: SimNode, node: SimNode, dice: random.Random, *, is_early: bool
     ) -> None:
         bystanders = sorted(simulation.nodes.keys() - {leader.node_id, node.node_id})
-        self._away = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
+        self._minority = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
         self._is_early = is_early
         self._leader = leader
         self._node = node
         self._simulation = simulation
-        self._repair = simulation.network.close(
-            {pair for number in self._away for pair in both_ways(number, simulation.nodes)}
+        self._repair_links = simulation.network.close(
+            {pair for number in self._minority for pair in both_ways(number, simulation.nodes)}
         )
         for step in range(1, 20):
             simulation.at(step * 20.0, lambda: clients.write(leader))
 
     def strike(self) -> None:
-        """Continue when the copy is in place."""
+        """Kill the leader, now or after the confirmation. Call this when the copy is in place."""
         if self._is_early:
-            self._crash()
+            self._crash_leader()
             return
-        self._repair()
-        self._repair = self._simulation.network.close(both_ways(self._leader.node_id, self._away))
+        self._repair_links()
+        self._repair_links = self._simulation.network.close(both_ways(self._leader.node_id, self._minority))
         self._simulation.reconnect_all()
-        self._wait(self._simulation.now + CONFIRMED_MS_MAX)
+        self._crash_when_confirmed(self._simulation.now + CONFIRMED_MS_MAX)
 
     def end(self) -> None:
-        self._repair()
+        """Repair the links that were cut."""
+        self._repair_links()
         self._simulation.reconnect_all()
 
-    def _wait(self, until: float) -> None:
+    def _crash_when_confirmed(self, until: float) -> None:
         if self._node.takes_no_part and self._simulation.now < until:
-            self._simulation.at(5.0, lambda: self._wait(until))
+            self._simulation.at(5.0, lambda: self._crash_when_confirmed(until))
         else:
-            self._crash()
+            self._crash_leader()
 
-    def _crash(self) -> None:
+    def _crash_leader(self) -> None:
         leader = self._leader
         if leader.may_crash and not self._simulation.chaos.is_over:
             self._simulation.crash_for(leader, 1500.0, power=False)

@@ -4,22 +4,25 @@ it.
 `SimDisk` is the disk of one machine. It outlives the processes. `SimFiles` is one process's view of
 it, and replaces `Files` in the stores.
 
+As in a file system, a *node* is a file or directory, identified by a number (an inode). It has
+nothing to do with a Raft node.
+
 The disk has two trees: what processes see, and what is durable. A list has the changes that are not
 synced yet.
 
-    write, cut          durable when that file is synced
-    name, unname, move  durable when a directory they touch is synced
-    failed sync         the file's unsynced changes are lost for ever, and later syncs succeed (fsyncgate, 2018);
-                        names are not lost: a file system that cannot write its own records stops
-                            (Rebello et al.,
-                        "Can Applications Recover from fsync Failures?", ATC 2020)
+    Write, Cut          durable when that file is synced
+    Name, Unname, Move  durable when a directory they touch is synced
 
-When the power fails, any part of that list may have reached the disk. `losses` tries
+After a failed sync, the file's unsynced changes are lost for ever, and later syncs succeed (fsyncgate,
+2018). Changes of names are not lost in this way, because a file system that cannot write its own records
+stops (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
+
+When the power fails, any of the unsynced changes may have reached the disk. `losses` tries
 prefixes, single changes kept or lost, data without names, names without data, files of the right
 size without their content, and writes torn at every sector.
 
-Within one directory, a kept change of a name does not depend on earlier changes. A move between
-directories is one change.
+A change of a name may survive although an earlier change in the same directory is lost. A move between
+directories is one change, so it survives completely or not at all.
 
 Source: Pillai et al., "All File Systems Are Not Created Equal" (OSDI 2014); ALICE's persistence
 models.
@@ -108,7 +111,11 @@ process with another exception."""
 
 
 class Tree:
-    """Files by node number, names by directory. Copies share contents until they are written to."""
+    """A file system's state: the content of each file, and the names in each directory, both by node.
+
+    A content is immutable `bytes`, which copies of the tree can share, until a change turns it into a
+    `bytearray` of this tree alone.
+    """
 
     __slots__ = ("contents", "names")
 
@@ -193,6 +200,7 @@ class SimDisk:
         self.journal: list[Step] | None = [] if record else None
         self.locks: dict[int, SimFiles] = {}
         self.kills = 0
+        """How often the processes were ended. A `SimFiles` from before the last time no longer works."""
         self._next_node = ROOT + 1
 
     # --- what processes do ------------------------------------------------------------------------
@@ -212,7 +220,7 @@ class SimDisk:
 
     def sync(self, node: int) -> None:
         if self.pending:
-            for change in self._taken_from_pending(node):
+            for change in self._take_pending(node):
                 self.durable.apply(change)
         if self.journal is not None:
             self.journal.append(Sync(node))
@@ -221,11 +229,11 @@ class SimDisk:
         """Drop unsynced changes after a failed sync: the kernel marks those pages clean, and they
         never reach the disk.
         """
-        self._taken_from_pending(node)
+        self._take_pending(node)
 
     def sync_partly(self, node: int, part: int) -> None:
-        """Make the first `1 / part` of the changes durable that a sync would make durable."""
-        waiting = [change for change in self.pending if _is_about(change, node)]
+        """Sync only the first `1 / part` of the node's pending changes: all for 1, and half for 2."""
+        waiting = [change for change in self.pending if _is_synced_with(change, node)]
         for change in waiting[: len(waiting) // part]:
             self.durable.apply(change)
             self.pending.remove(change)
@@ -277,15 +285,17 @@ class SimDisk:
         """
         other = SimDisk(capacity_bytes=self.capacity_bytes)
         other._next_node = first
-        seen = self.visible
-        new = {ROOT: ROOT}
-        for node in sorted(node for names in seen.names.values() for node in names.values()):
-            new[node] = other.new_node(is_directory=node in seen.names)
-        other.visible.contents = {new[node]: bytes(content) for node, content in seen.contents.items() if node in new}
+        source = self.visible
+        renumbered = {ROOT: ROOT}
+        for node in sorted(node for names in source.names.values() for node in names.values()):
+            renumbered[node] = other.new_node(is_directory=node in source.names)
+        other.visible.contents = {
+            renumbered[node]: bytes(content) for node, content in source.contents.items() if node in renumbered
+        }
         other.visible.names = {
-            new[directory]: {name: new[node] for name, node in names.items()}
-            for directory, names in seen.names.items()
-            if directory in new
+            renumbered[directory]: {name: renumbered[node] for name, node in names.items()}
+            for directory, names in source.names.items()
+            if directory in renumbered
         }
         other.durable = other.visible.copy()
         return other
@@ -322,11 +332,12 @@ class SimDisk:
         """Return everything reachable, to compare two disks."""
         return tuple(self.visible.files())
 
-    def _taken_from_pending(self, node: int) -> list[Change]:
+    def _take_pending(self, node: int) -> list[Change]:
+        """Remove the pending changes that a sync of `node` covers, and return them."""
         taken: list[Change] = []
         left: list[Change] = []
         for change in self.pending:
-            if _is_about(change, node):
+            if _is_synced_with(change, node):
                 taken.append(change)
             else:
                 left.append(change)
@@ -351,8 +362,8 @@ class SimFiles(Files):
             before: Called before each call.
             dice: The random number generator, so that a seed repeats the run. None uses real
                 randomness.
-            wall_ms: The machine's time of day, counted from some new year. None uses the real time,
-                or a fixed time if there is `dice`.
+            wall_ms: Returns the machine's wall clock, in milliseconds since a fixed date. None uses
+                the real time, or that fixed date if there is `dice`.
             descriptors: The process's file descriptors. None means that there is no limit.
         """
         self.disk = disk
@@ -371,8 +382,8 @@ class SimFiles(Files):
             self._descriptors.spares.keep()
 
     def created_at(self, path: Path) -> str:
-        """Return the file's number. An image of the disk keeps these numbers, and copied files get
-        others.
+        """Return the file's node number in place of its creation time. Like that time, the number
+        stays the same in an image of the disk, and differs in a copy of the file.
         """
         node = self.disk.find(path)
         return "" if node is None else str(node)
@@ -410,10 +421,10 @@ class SimFiles(Files):
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         node, path = self._open[descriptor]
         self._call("pwrite", path)
-        room = self._room(node)
-        if room is not None and offset + len(data) > room:
-            if offset < room:
-                self.disk.change(Write(node, offset, bytes(data[: room - offset])))
+        limit = self._size_limit(node)
+        if limit is not None and offset + len(data) > limit:
+            if offset < limit:
+                self.disk.change(Write(node, offset, bytes(data[: limit - offset])))
             raise _error(errno.ENOSPC, path)
         if data:
             self.disk.change(Write(node, offset, bytes(data)))
@@ -476,6 +487,7 @@ class SimFiles(Files):
 
     def names(self, path: Path) -> list[str]:
         if self._descriptors is not None:
+            # A real listing needs a descriptor for a moment, so fail if there is none.
             with self._descriptors.spares.lent(1):
                 self._descriptors.close(self._descriptors.open(path, os.O_RDONLY))
         node = self.disk.find(path)
@@ -503,9 +515,10 @@ class SimFiles(Files):
             return _NEW_YEAR + timedelta(milliseconds=self._wall_ms())
         return super().utc_now() if self._dice is None else _NEW_YEAR
 
-    # --- in parts ---------------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------------
 
     def _call(self, name: str, path: Path) -> None:
+        """Begin a disk call: fail if this process has ended, and let the `before` hook act."""
         if self._kills != self.disk.kills:
             raise _error(errno.EBADF, path)
         if self.before is not None:
@@ -515,7 +528,9 @@ class SimFiles(Files):
         try:
             self._call(name, path)
         except OSError:
-            if self._kills == self.disk.kills and node in self.disk.visible.contents:
+            is_alive = self._kills == self.disk.kills
+            is_file = node in self.disk.visible.contents
+            if is_alive and is_file:
                 self.disk.forget(node)
             raise
         self.disk.sync(node)
@@ -551,8 +566,8 @@ class SimFiles(Files):
             raise _error(errno.ENOTDIR, path)
         return node
 
-    def _room(self, node: int) -> int | None:
-        """Return the greatest size that the file may have."""
+    def _size_limit(self, node: int) -> int | None:
+        """Return the greatest size that the file may have, or None if the disk has no limit."""
         if self.disk.capacity_bytes is None:
             return None
         size = len(self.disk.visible.contents[node])
@@ -576,12 +591,15 @@ def crash_states(journal: Sequence[Step], start: SimDisk | None = None) -> Itera
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """What a power failure leaves, without the cost of building that disk. It is valid until
-    `source` changes.
+    """One possible result of a power failure, described without the cost of building that disk. It
+    is valid until `source` changes.
 
     Attributes:
+        what: Which changes were lost, in words.
+        kept: The unsynced changes of `source` that survive.
         layout: A hash of the reachable paths.
-        nodes, contents: What each path leads to.
+        nodes: The node of each reachable path, in an order that depends only on the paths.
+        contents: The content of each of `nodes`, or None for a directory.
         key: A hash of the paths and contents.
     """
 
@@ -610,29 +628,29 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
     """Yield what a power failure may leave now. No two states are the same.
 
     Args:
-        is_due: Returns whether the loss with this number, from 0, is used. Loss 0 loses nothing,
-            and loss 1 loses everything.
+        is_due: Gets the number of each possible loss, from 0, and returns False to skip that loss.
+            Loss 0 loses nothing, and loss 1 loses everything.
     """
     durable = disk.durable.freeze()
     layouts: dict[tuple[Change, ...], tuple[int, list[int]]] = {}
-    seen: set[int] = set()
+    yielded_keys: set[int] = set()
     for number, (what, kept) in enumerate(_survivors(disk.pending)):
         if not is_due(number):
             continue
         files = durable.copy()
-        renamed: tuple[Change, ...] = ()
+        name_changes: tuple[Change, ...] = ()
         for change in kept:
             if isinstance(change, _OF_CONTENT):
                 files[change.node] = _changed(files[change.node], change)
             else:
-                renamed += (change,)
-        if renamed not in layouts:
-            layouts[renamed] = _layout(disk.durable, renamed)
-        layout, nodes = layouts[renamed]
+                name_changes += (change,)
+        if name_changes not in layouts:
+            layouts[name_changes] = _layout(disk.durable, name_changes)
+        layout, nodes = layouts[name_changes]
         contents = tuple(map(files.get, nodes))
         key = hash((layout, contents))
-        if key not in seen:
-            seen.add(key)
+        if key not in yielded_keys:
+            yielded_keys.add(key)
             yield Loss(what, disk, kept, layout, nodes, contents, key)
 
 
@@ -646,11 +664,11 @@ def _changed(content: bytes, change: Write | Cut) -> bytes:
     return content[: change.offset].ljust(change.offset, b"\0") + change.data + content[change.offset + len(change.data) :]
 
 
-def _layout(tree: Tree, renamed: Sequence[Change]) -> tuple[int, list[int]]:
+def _layout(tree: Tree, name_changes: Sequence[Change]) -> tuple[int, list[int]]:
     """Return a hash of the paths that are reachable after changes of names, and their nodes."""
-    if renamed:
+    if name_changes:
         tree = tree.copy()
-        for change in renamed:
+        for change in name_changes:
             tree.apply(change)
     nodes = [ROOT]
     listings = []
@@ -713,7 +731,8 @@ def _emptied(change: Change) -> Change:
     return change
 
 
-def _is_about(change: Change, node: int) -> bool:
+def _is_synced_with(change: Change, node: int) -> bool:
+    """Return whether a sync of `node` makes `change` durable."""
     if isinstance(change, _OF_CONTENT):
         return change.node == node
     if isinstance(change, Move):

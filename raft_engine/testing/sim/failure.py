@@ -89,6 +89,9 @@ def meaning_of(error: Exception) -> str:
 
 
 def _plain(message: str) -> str:
+    """Rewrite a message for a report: `n2.a1b2c3` becomes `node 2`, the link `(1, 2)` becomes `1->2`,
+    and lists lose their brackets.
+    """
     numbered = re.sub(r"\bn(\d+)\.[0-9a-f]{6}", r"node \1", message)
     return re.sub(r"\((\d+), (\d+)\)", r"\1->\2", numbered).replace("[", "").replace("]", "")
 

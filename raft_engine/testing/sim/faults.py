@@ -3,6 +3,10 @@
 Every fault has a serial number. Each kind of fault and each link has its own random stream, derived
 from the seed, and each occurrence of a scheduled fault has its own random numbers. So leaving one
 occurrence out (`without`) changes only its consequences, and all other serials stay the same.
+
+Serials are handed out from *slots*. A slot is a range of `SERIALS_EACH` numbers, and each kind of
+scheduled fault and each direction of a link has its own.
+
 Source: TigerBeetle VOPR; "Swarm testing" (Groce et al., ISSTA 2012); delta debugging (Zeller 2002)
 is why serials are stable.
 """
@@ -28,14 +32,14 @@ KINDS: Final = (
     *("rejoin_planned", "rejoin_blank", "rollback"),
     "reset",
 )
-"""These kinds are counted alone and in pairs."""
+"""The common kinds of faults. They are counted singly, and also in pairs that occur together."""
 PAIRS: Final = tuple(combinations(sorted(KINDS), 2))
 COPY_KINDS: Final = ("copied_directory", "copied_cluster", "clone", "undone_wipe", "suspension", "resumed_memory")
 """What operators do to directories and machines (`sim/copies`)."""
 STALL_KINDS: Final = ("disk_hangs", "disk_crawls", "all_disks_crawl", "large_packet_loss")
-"""The faults of `sim/stalls`. They share the stream of the first."""
+"""The faults of `sim/stalls`. All of them use the random stream and the slot of the first kind."""
 SLOW_KINDS: Final = ("slow_election", "narrow_link")
-"""The faults of `sim/slowness`. They share the stream of the first."""
+"""The faults of `sim/slowness`. All of them use the random stream and the slot of the first kind."""
 COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS)
 """These kinds are too rare to be counted in pairs."""
 TOGETHER_MS: Final = 2000.0
@@ -50,10 +54,11 @@ _STREAMS: Final = (
     "reset",
     *COUNTED_ALONE,
 )
-"""A stream's position here decides its slot of serials, so new streams must come last. `clock_back`
-is part of a jump and has no slot.
+"""The names of the random streams of scheduled faults. A stream's position here decides its slot, so
+new streams must come last, or old serials would change. `clock_back` is part of a jump and has no slot.
 """
 _COUNT_AGAIN_MS: Final = 100.0
+"""The pairs of a kind are counted at most once in this time, because message faults are very frequent."""
 
 
 @dataclass(frozen=True)
@@ -183,7 +188,7 @@ class AllBut:
 
 
 class Direction(NamedTuple):
-    """The way of a message that a fault has struck."""
+    """The sender and receiver of a message that a fault has struck."""
 
     sender: NodeId
     receiver: NodeId
@@ -193,7 +198,7 @@ class Direction(NamedTuple):
 
 
 Part = str | PeerId | Direction | list[NodeId] | list[tuple[NodeId, NodeId]]
-"""A piece of a fault's description: words, a node, a message's way, several nodes, or blocked links."""
+"""A piece of a fault's description: words, a node, a message's direction, several nodes, or blocked links."""
 
 
 class Happened(NamedTuple):
@@ -227,18 +232,21 @@ class Chaos:
         self.counts: dict[str, int] = dict.fromkeys((*KINDS, *COUNTED_ALONE), 0)
         self.pairs: dict[tuple[str, str], int] = dict.fromkeys(PAIRS, 0)
         self._clock = clock
-        self._numbers: Counter[int] = Counter()
-        self._active: dict[str, float] = {}
-        self._counted: dict[str, float] = {}
+        self._used_in_slot: Counter[int] = Counter()
+        self._active_until: dict[str, float] = {}
+        """For each kind, when its faults end or have ended."""
+        self._pairs_counted_at: dict[str, float] = {}
 
     def stream(self, name: str) -> random.Random:
         """Return a new source of random numbers that only `name` uses."""
         return random.Random(f"{self.seed} {name}")  # noqa: S311 (a simulation must be repeatable)
 
     def due(self, slot: int) -> int | None:
-        """Return the serial of a fault that is due now. Return None if this fault is left out."""
-        serial = slot * SERIALS_EACH + self._numbers[slot]
-        self._numbers[slot] += 1
+        """Use up the slot's next serial for a fault that is due now, and return it. Return None if the
+        fault is left out.
+        """
+        serial = slot * SERIALS_EACH + self._used_in_slot[slot]
+        self._used_in_slot[slot] += 1
         if serial in self.without:
             self.left_out.append(serial)
             return None
@@ -271,12 +279,12 @@ class Chaos:
         self.counts[kind] += 1
         if kind in COUNTED_ALONE:
             return
-        active = self._active
-        active[kind] = max(active.get(kind, 0.0), now + lasts_ms)
-        if self._counted.get(kind, -_COUNT_AGAIN_MS) > now - _COUNT_AGAIN_MS:
+        self._active_until[kind] = max(self._active_until.get(kind, 0.0), now + lasts_ms)
+        counted_at = self._pairs_counted_at.get(kind)
+        if counted_at is not None and counted_at > now - _COUNT_AGAIN_MS:
             return
-        self._counted[kind] = now
-        for other, until in active.items():
+        self._pairs_counted_at[kind] = now
+        for other, until in self._active_until.items():
             if other != kind and until + TOGETHER_MS >= now:
                 self.pairs[(kind, other) if kind < other else (other, kind)] += 1
 

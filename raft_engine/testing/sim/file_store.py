@@ -23,7 +23,7 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.snapshot import SnapshotMeta
 
 WRITE_EVERY: Final = 23
-"""The state is written after each batch that has an entry with a multiple of this index."""
+"""The state is written after each batch that has an entry whose index is a multiple of this number."""
 
 
 class _HeldState(HeldBytes):

@@ -1,11 +1,13 @@
 """Decides which process of a node the other nodes accept, by applying the transport's rule to every
 simulated message.
 
-Each start of a node (a boot) has an identity. A node accepts an unknown boot only after the same
-boot has answered at the member's address. It refuses a boot that does not descend from the newest
-known boot (`transport/rollback_detection`). As in a real node, the known boots reach the disk a
-little later, so a crash may lose them. Source: docs/internals/design.md, rules 2
-and 3; `transport/listener`, `transport/dialing`.
+Each start of a node is a *boot*, and has an identity. A process reports its *lineage*: its own boot,
+followed by the earlier boots of its directory. A node accepts an unknown boot only after the same
+boot has answered at the member's address. It refuses a *stale* boot, which is one that does not
+descend from the newest known boot (`transport/rollback_detection`). As in a real node, the known boots
+reach the disk a little later, so a crash may lose them.
+
+Source: docs/internals/design.md, rules 2 and 3; `transport/listener`, `transport/dialing`.
 """
 
 from __future__ import annotations
@@ -48,13 +50,14 @@ class Handshakes:
         took_part = {item.peer: item.took_part for item in data_dir.identity.known if item.took_part is not None}
         self.lineage: Lineage = data_dir.identity.boots
         """The boots that this process reports for itself."""
-        self.boots = Boots(lambda: self.lineage, known, self._keep, took_part=took_part)
+        self.boots = Boots(lambda: self.lineage, known, self._save_soon, took_part=took_part)
         self.accepted_from: dict[PeerId, Process] = {}
         """For each peer, the process that connected last. Answers go back to that process."""
         self._node = node
         self._data_dir = data_dir
-        self._is_keeping = False
+        self._is_save_scheduled = False
         self._stale_counts: dict[PeerId, int] = {}
+        """For each peer, how many dials in a row have found a stale boot at its address."""
 
     def dial(self, other: Process) -> bool:
         """Connect to the process at another member's address. Return whether both sides accept each
@@ -78,18 +81,13 @@ class Handshakes:
         return False
 
     def accepts(self, dialer: Process, lineage: Lineage) -> bool:
-        """Return whether this node accepts a process that reports these starts."""
+        """Accept or refuse a connection from a process that reports `lineage`. Return whether it is accepted.
+
+        An accepted process is recorded in `accepted_from`, and a stale process is told why it is refused.
+        """
         peer = dialer.me
-        engine = self._node.engine
-        is_wiped = engine is not None and engine.state.membership.is_empty
-        is_member = engine is not None and (
-            peer in self.boots.known if is_wiped else engine.state.membership.is_member(peer)
-        )
-        if is_member and not self.boots.is_known(peer, lineage):
-            found = self._node.ask_address(peer.node_id)
-            is_confirmed = is_wiped if found is None else self.boots.is_at_its_address(peer, lineage, *found)
-            if not is_confirmed:
-                return False
+        if self._is_member(peer) and not self.boots.is_known(peer, lineage) and not self._is_at_its_address(peer, lineage):
+            return False
         stale = self.boots.why_stale(peer, lineage, learn=False)
         if stale:
             if dialer.handshakes is not None and dialer.handshakes.boots.mine == lineage and not self.boots.is_muted():
@@ -97,6 +95,27 @@ class Handshakes:
             return False
         self.accepted_from[peer] = dialer
         return True
+
+    @property
+    def _is_wiped(self) -> bool:
+        engine = self._node.engine
+        return engine is not None and engine.state.membership.is_empty
+
+    def _is_member(self, peer: PeerId) -> bool:
+        """Return whether `peer` is a member. A wiped node has no configuration, and counts the peers that it has met."""
+        if self._is_wiped:
+            return peer in self.boots.known
+        engine = self._node.engine
+        return engine is not None and engine.state.membership.is_member(peer)
+
+    def _is_at_its_address(self, peer: PeerId, lineage: Lineage) -> bool:
+        """Probe the peer's address, and return whether this boot answers there. If nothing answers,
+        only a wiped node lets the boot pass.
+        """
+        answer = self._node.ask_address(peer.node_id)
+        if answer is None:
+            return self._is_wiped
+        return self.boots.is_at_its_address(peer, lineage, *answer)
 
     def accepts_message(self, sender: Process, lineage: Lineage, message: Message) -> bool:
         """Return whether a message from this start of the sender is accepted. Answers must come
@@ -106,27 +125,27 @@ class Handshakes:
             return self.boots.is_known(sender.me, lineage)
         if not self.accepts(sender, lineage):
             return False
-        engine = self._node.engine
-        is_wiped = engine is not None and engine.state.membership.is_empty
-        return not (is_wiped and isinstance(message, VoteRequest)) or self.boots.is_known(sender.me, lineage)
+        if self._is_wiped and isinstance(message, VoteRequest):
+            return self.boots.is_known(sender.me, lineage)
+        return True
 
     def let_take_part(self, peer: PeerId, start: Boot, then: Callable[[], None]) -> None:
-        """Refuse the directory from which this start of `peer` was copied. Continue with `then`
-        when that is durable.
+        """Record that `peer` participates with the boot `start`, and call `then` when that is durable.
+        From now on, the directory from which that boot was copied is refused.
         """
 
-        def keep() -> None:
+        def save_and_continue() -> None:
             self._save()
             then()
 
         self.boots.takes_part(peer, start)
-        self._node.later(self._node.disk_delay(), keep)
+        self._node.later(self._node.disk_delay(), save_and_continue)
 
-    def _keep(self) -> None:
-        if not self._is_keeping:
-            self._is_keeping = True
+    def _save_soon(self) -> None:
+        if not self._is_save_scheduled:
+            self._is_save_scheduled = True
             self._node.later(self._node.disk_delay(), self._save)
 
     def _save(self) -> None:
-        self._is_keeping = False
+        self._is_save_scheduled = False
         self._data_dir.keep_known_boots(self.boots.known, took_part=self.boots.took_part)

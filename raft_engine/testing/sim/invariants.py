@@ -57,16 +57,19 @@ class Checks:
         leads the term.
         """
         self.lost: list[tuple[PeerId, DiskImage]] = []
-        """The durable data of the nodes whose directory is gone. These nodes acknowledge nothing
-        any more.
+        """The durable data of each directory that was removed or replaced. What a node acknowledged
+        there still counts towards a quorum.
         """
         self._simulation = simulation
         self._entries: dict[tuple[int, int], tuple[bytes, int]] = {}
         """(index, term) -> record, and the term of the previous entry."""
         self._applied: list[tuple[bytes, object]] = []
+        """The record and the result of each applied entry, from index 1."""
         self._states: dict[int, object] = {}
+        """The content of the state machine at each index at which a snapshot was built or installed."""
         self._configuration: Membership | None = None
         self._seen: dict[SimNode, tuple[int, _Seen]] = {}
+        """For each node, its start number and its values at the last check."""
 
     # -- a node's log and disk ---------------------------------------------------------------------
 
@@ -75,11 +78,10 @@ class Checks:
         if isinstance(command, AppendEntries):
             previous = node.view.last.term
             for entry in command.entries:
-                known = self._entries.setdefault((entry.index, entry.term), (entry.record, previous))
-                if known[0] is not entry.record:
-                    assert known[0] == entry.record, f"log matching: {node.me} appends another {entry}"
-                assert known[1] == previous, (
-                    f"log matching: {entry} follows an entry of term {previous} on {node.me}, of {known[1]} elsewhere"
+                record, term_before = self._entries.setdefault((entry.index, entry.term), (entry.record, previous))
+                assert record == entry.record, f"log matching: {node.me} appends another {entry}"
+                assert term_before == previous, (
+                    f"log matching: {entry} follows an entry of term {previous} on {node.me}, of {term_before} elsewhere"
                 )
                 previous = entry.term
         elif isinstance(command, TruncateLog):
@@ -100,7 +102,7 @@ class Checks:
         removed since.
         """
         promised = node.durable
-        upto: int = promised.last.index
+        upto: int = promised.last.index  # the entries up to this index must have survived
         for command in node.unreported:
             if isinstance(command, TruncateLog):
                 upto = min(upto, command.after)
@@ -125,7 +127,7 @@ class Checks:
         """Return whether the log was reset because it contradicted a committed entry.
 
         A process may die between adopting a leader's snapshot and resetting its log. The node then
-        resets the log at its next start.
+        resets the log at its next start. `start` is the entry after which the recovered log begins.
         """
         is_within = promised.purged.index < start.index <= promised.last.index
         is_committed = 0 < start.index <= len(self.committed) and self.committed[start.index - 1].log_id == start
@@ -145,36 +147,41 @@ class Checks:
                 assert new >= old, f"nothing goes back: {name} of {node.me} went back from {old} to {new}"
         self._seen[node] = (node.start_number, now)
         if state.leader is not None:
-            self._leader(node, engine, state.leader, before.committed if is_same_run else now.committed)
+            self._check_leader(node, engine, state.leader, before.committed if is_same_run else now.committed)
         if is_same_run and now.committed == before.committed:
             return
-        self._committed(node, engine)
+        self._record_committed(node, engine)
+        # Compare the entries that the node has newly committed. After a start, the last three serve as a sample.
         upto = min(state.committed, len(self.committed))
         since = before.committed if is_same_run else upto - 3
-        for entry in node.view.read(max(since, node.view.purged.index, 0), max(upto, node.view.purged.index)):
+        purged = node.view.purged.index
+        for entry in node.view.read(max(since, purged), max(upto, purged)):
             known = self.committed[entry.index - 1]
             assert known.record == entry.record, f"committed is for ever: {node.me} committed {entry}, others {known}"
 
-    def _leader(self, node: SimNode, engine: Engine, leader: LeaderState, committed_before: int) -> None:
+    def _check_leader(self, node: SimNode, engine: Engine, leader: LeaderState, committed_before: int) -> None:
         state = engine.state
         mine = (node.me, node.start_number)
         known = self.leaders.setdefault(state.vote.term, mine)
         assert known == mine, f"election safety: term {state.vote.term} has two leaders: (node, start) {known} and {mine}"
+        # Only the configurations that this leader has appended itself, and not committed yet, are counted.
         since = max(state.committed, leader.first_index - 1)
         uncommitted = sum(stored.log_id.index > since for stored in state.memberships)
         assert uncommitted <= 1, f"one configuration at a time: {node.me} has begun {uncommitted} configurations at once"
-        if state.log.last.index == leader.first_index and self.committed:
+        is_newly_elected = state.log.last.index == leader.first_index
+        if is_newly_elected and self.committed:
             last = self.committed[-1]
             assert last.term >= state.vote.term or node.view.holds(last.log_id), (
                 f"leader completeness: {node.me} leads term {state.vote.term} without committed {last}"
             )
-        if state.committed > max(committed_before, state.snapshot.last_log_id.index):
+        has_just_committed = state.committed > max(committed_before, state.snapshot.last_log_id.index)
+        if has_just_committed:
             assert state.committed >= leader.first_index, (
                 f"commit by counting: {node.me} of term {state.vote.term} commits {state.log.at(state.committed)}"
             )
-            self._leases(node, state.vote.term)
+            self._check_leases(node, state.vote.term)
 
-    def _leases(self, winner: SimNode, term: int) -> None:
+    def _check_leases(self, winner: SimNode, term: int) -> None:
         """Check the leases after a leader has committed an entry. No earlier leader may still trust
         its lease.
         """
@@ -195,30 +202,32 @@ class Checks:
                 f"{winner.me} of term {term} has committed"
             )
 
-    def _committed(self, node: SimNode, engine: Engine) -> None:
+    def _record_committed(self, node: SimNode, engine: Engine) -> None:
+        """Check the entries that this node is the first to commit, and add them to `committed`."""
         state = engine.state
         while len(self.committed) < state.committed:
             index = len(self.committed) + 1
-            found = node.view.read(index - 1, index)
-            if not found:
-                return  # the entry came with a snapshot, and another node has already shown the entry
+            entries = node.view.read(index - 1, index)
+            if not entries:
+                return  # the node got this entry in a snapshot, so it must be recorded from another node's log
+            entry = entries[0]
             if state.leader is not None:
-                self._quorum_holds(found[0], [stored.membership for stored in state.memberships])
-            self.committed.append(found[0])
-            if found[0].kind == EntryKind.MEMBERSHIP:
-                self._configuration_follows(found[0])
+                self._check_quorum_holds(entry, [stored.membership for stored in state.memberships])
+            self.committed.append(entry)
+            if entry.kind == EntryKind.MEMBERSHIP:
+                self._check_next_configuration(entry)
 
-    def _quorum_holds(self, entry: Entry, memberships: list[Membership]) -> None:
-        """Check that the entry is on the disks of a quorum. A leader that is just beginning a new
-        configuration has counted the quorum of the previous configuration.
+    def _check_quorum_holds(self, entry: Entry, memberships: list[Membership]) -> None:
+        """Check that the entry is on the disks of a quorum. Any of `memberships` will do, because a leader
+        may commit an entry by the previous configuration and begin a new one in the same event.
         """
         voters = {peer for membership in memberships for peer in membership.voters()}
         holders: set[PeerId] = set()
         for other in self._simulation.nodes.values():
             if other.me not in voters or not other.durable.holds(entry.log_id):
                 continue
-            gone = entry.index <= other.durable.purged.index or other.is_rotten
-            assert gone or other.holds_on_disk(entry), (
+            is_unreadable = entry.index <= other.durable.purged.index or other.is_rotten
+            assert is_unreadable or other.holds_on_disk(entry), (
                 f"commit on quorum: {other.me} says that {entry} is durable, its disk does not hold it"
             )
             holders.add(other.me)
@@ -230,7 +239,8 @@ class Checks:
             f"of {memberships}"
         )
 
-    def _configuration_follows(self, entry: Entry) -> None:
+    def _check_next_configuration(self, entry: Entry) -> None:
+        """Check that a committed configuration follows from the previous one, and remember it."""
         new = decode_membership(entry.data)
         old = self._configuration
         self._configuration = new
@@ -249,6 +259,7 @@ class Checks:
             )
 
     def applied(self, node: SimNode, entries: Sequence[Entry], results: Sequence[object]) -> None:
+        """Record the result of each entry that is applied for the first time, and compare the others."""
         known = self._applied
         for entry, result in zip(entries, results, strict=True):
             if entry.index > len(known):

@@ -128,9 +128,9 @@ def check(operations: Iterable[Operation], work_max: int = WORK_MAX) -> Verdict:
     keys: dict[Hashable, list[Operation]] = {}
     for operation in operations:
         keys.setdefault(operation.key, []).append(operation)
-    for key, found in keys.items():
-        search = _Search(found, work_max)
-        if not search.succeeds():
+    for key, of_key in keys.items():
+        search = _Search(of_key, work_max)
+        if not search.run():
             return Verdict(False, search.undecided, key, search.explain(key))
     return Verdict(True)
 
@@ -140,7 +140,13 @@ def check(operations: Iterable[Operation], work_max: int = WORK_MAX) -> Verdict:
 
 @dataclass(slots=True)
 class _Choice:
-    """An operation that was placed, and the alternatives that remain to be tried."""
+    """One step of the search's current path.
+
+    Attributes:
+        number: The operation that was placed.
+        before: The register's value before that operation.
+        others: The candidates that remain to be tried in its place.
+    """
 
     number: int
     before: Hashable
@@ -148,43 +154,56 @@ class _Choice:
 
 
 class _Search:
-    """Places the operations of one key one after the other. Backtracks where none fits."""
+    """Searches, depth first, for an order in which the operations of one key can have taken effect.
+
+    To *place* an operation is to append it to that order. The search succeeds when all answered operations
+    are placed, and backtracks where no operation fits. An operation's *number* is its position in `all`,
+    so the answered operations have the lowest numbers.
+    """
 
     def __init__(self, operations: Sequence[Operation], work_max: int) -> None:
         answered = [item for item in operations if item.returned is not None]
-        self.known = sorted(answered, key=lambda item: item.called)
-        self.open = sorted(_that_matter(operations, answered), key=lambda item: item.called)
-        self.all = [*self.known, *self.open]
-        self.compared = {item.expected for item in self.open if item.action == "cas"}
-        self.called = [item.called for item in self.known]
+        self.answered = sorted(answered, key=lambda item: item.called)
+        self.unanswered = sorted(_that_matter(operations, answered), key=lambda item: item.called)
+        self.all = [*self.answered, *self.unanswered]
+        self.compared = {item.expected for item in self.unanswered if item.action == "cas"}
+        """The values that an unanswered cas expects."""
+        self.call_times = [item.called for item in self.answered]
         self.work_max = work_max
         self.work = 0
         self.undecided = False
         self.placed = bytearray(len(self.all))
-        self.done = 0
-        self.bits = 0
+        """For each number, 1 if that operation is placed."""
+        self.placed_bits = 0
+        """The same as `placed`, as an integer that can be kept in a set."""
+        self.answered_placed = 0
         self.first = 0
         """Every answered operation before this position is placed."""
-        self.returns = [(_end(item), number) for number, item in enumerate(self.known)]
+        self.returns = [(_end(item), number) for number, item in enumerate(self.answered)]
+        """A heap of (return time, number). Placed operations are removed only when they reach its top."""
         heapq.heapify(self.returns)
         self.best: list[int] = []
+        """The longest order that has ended in a dead end, for `explain`."""
         self.stuck: list[Operation] = []
+        """The answered operations that could have followed `best` in time, but do not fit."""
         self.state: Hashable = ABSENT
+        """The register's value after the placed operations."""
 
-    def succeeds(self) -> bool:
-        seen: set[tuple[int, Hashable]] = set()
+    def run(self) -> bool:
+        """Search, and return whether an order was found."""
+        explored: set[tuple[int, Hashable]] = set()  # (placed_bits, state); the order that led there does not matter
         path: list[_Choice] = []
         candidates = iter(self._candidates())
-        while self.done < len(self.known):
+        while self.answered_placed < len(self.answered):
             self.work += 1
             if self.work > self.work_max:
                 self.undecided = True
                 return False
             number = next(candidates, None)
-            if number is None:
+            if number is None:  # a dead end, so take back the last choice
                 if len(path) >= len(self.best):
                     self.best = [choice.number for choice in path]
-                    self.stuck = [self.known[number] for number in self._answered_candidates()]
+                    self.stuck = [self.answered[number] for number in self._answered_candidates()]
                 if not path:
                     return False
                 choice = path.pop()
@@ -193,28 +212,28 @@ class _Search:
                 candidates = choice.others
                 continue
             after = _step(self.state, self.all[number])
-            if after is _IMPOSSIBLE or (self.bits | 1 << number, after) in seen:
+            if after is _IMPOSSIBLE or (self.placed_bits | 1 << number, after) in explored:
                 continue
             path.append(_Choice(number, self.state, candidates))
             self._place(number)
             self.state = after
-            seen.add((self.bits, after))
+            explored.add((self.placed_bits, after))
             candidates = iter(self._candidates())
         return True
 
     def _place(self, number: int) -> None:
         self.placed[number] = 1
-        self.bits |= 1 << number
-        if number < len(self.known):
-            self.done += 1
+        self.placed_bits |= 1 << number
+        if number < len(self.answered):
+            self.answered_placed += 1
 
     def _take_back(self, number: int) -> None:
         self.placed[number] = 0
-        self.bits &= ~(1 << number)
-        if number < len(self.known):
-            self.done -= 1
+        self.placed_bits &= ~(1 << number)
+        if number < len(self.answered):
+            self.answered_placed -= 1
             self.first = min(self.first, number)
-            heapq.heappush(self.returns, (_end(self.known[number]), number))
+            heapq.heappush(self.returns, (_end(self.answered[number]), number))
 
     def _first_return(self) -> float:
         """Return when the first unplaced answered operation returned. The next operation to place
@@ -225,46 +244,47 @@ class _Search:
         return self.returns[0][0]
 
     def _answered_candidates(self) -> list[int]:
-        while self.first < len(self.known) and self.placed[self.first]:
+        """Return the unplaced answered operations that were called before any of them returned."""
+        while self.first < len(self.answered) and self.placed[self.first]:
             self.first += 1
-        end = bisect_right(self.called, self._first_return())
+        end = bisect_right(self.call_times, self._first_return())
         return [number for number in range(self.first, end) if not self.placed[number]]
 
     def _candidates(self) -> list[int]:
         """Return the operations that may come next: first the answered operations, then the
         unanswered operations that an answered operation could observe.
         """
-        if self.done == len(self.known):
+        if self.answered_placed == len(self.answered):
             return []
-        found = self._answered_candidates()
-        if not self.open:
-            return found
-        upto = self._first_return()
-        looking = [self.known[number] for number in found]
-        wanted = {item.result for item in looking if item.action == "get"}
-        any_change = any(map(_reads_and_writes, looking))
-        for number in range(len(self.known), len(self.all)):
+        candidates = self._answered_candidates()
+        if not self.unanswered:
+            return candidates
+        first_return = self._first_return()
+        observers = [self.answered[number] for number in candidates]
+        values_read = {item.result for item in observers if item.action == "get"}
+        any_write_matters = any(map(_reads_and_writes, observers))
+        for number in range(len(self.answered), len(self.all)):
             item = self.all[number]
-            if item.called > upto:
+            if item.called > first_return:
                 break
-            leaves = _written_by(item)
-            # An unanswered write that no read observes before the next write need not have
-            # happened.
-            if not self.placed[number] and (any_change or leaves in wanted or leaves in self.compared):
-                found.append(number)
-        return found
+            written = _written_by(item)
+            # An unanswered write that nothing observes before the next write need not have happened.
+            may_be_observed = any_write_matters or written in values_read or written in self.compared
+            if may_be_observed and not self.placed[number]:
+                candidates.append(number)
+        return candidates
 
     def explain(self, key: Hashable) -> str:
         if self.undecided:
-            return f"key {key!r}: undecided after {self.work_max} steps ({len(self.known)} operations answered, {len(self.open)} open)"
+            return f"key {key!r}: undecided after {self.work_max} steps ({len(self.answered)} operations answered, {len(self.unanswered)} open)"
         state: Hashable = ABSENT
         for number in self.best:
             state = _step(state, self.all[number])
         last = [f"  {self.all[number]}" for number in self.best[-5:]]
         next_ones = [f"  {item}" for item in self.stuck[:8]]
-        placed = sum(number < len(self.known) for number in self.best)
+        placed = sum(number < len(self.answered) for number in self.best)
         verdict = (
-            f"key {key!r} is not linearizable: at most {placed} of {len(self.known)} answered operations can be ordered"
+            f"key {key!r} is not linearizable: at most {placed} of {len(self.answered)} answered operations can be ordered"
         )
         ordered = ["the last of them:", *last] if last else []
         stuck = f"then the register holds {state!r}, and one of these would have to be next:"
@@ -289,12 +309,12 @@ def _step(state: Hashable, operation: Operation) -> Hashable:
     if action == "get":
         return state if operation.result == state else _IMPOSSIBLE
     if action == "delete":
-        looked = answered and operation.result is not None
+        reports_existence = answered and operation.result is not None
         existed = state is not ABSENT
-        return _IMPOSSIBLE if looked and operation.result != existed else ABSENT
+        return _IMPOSSIBLE if reports_existence and operation.result != existed else ABSENT
     writes = state == operation.expected
     if not answered:
-        # without effect, the operation does not matter
+        # An unanswered cas that does not write has no effect, so placing it here would gain nothing.
         return operation.argument if writes else _IMPOSSIBLE
     if writes != operation.result:
         return _IMPOSSIBLE
@@ -304,15 +324,16 @@ def _step(state: Hashable, operation: Operation) -> Hashable:
 def _that_matter(operations: Sequence[Operation], answered: Sequence[Operation]) -> list[Operation]:
     """Return the unanswered operations that can influence an answer.
 
-    An unanswered read has no influence. If all answered operations are reads, a write that no read
-    saw need not have happened.
+    An unanswered read has no influence. An unanswered write has influence only if a read saw its value
+    or an unanswered cas expects it. But if some answered write depends on the previous value, all
+    unanswered writes are kept.
     """
-    found = [item for item in operations if item.returned is None and item.action != "get"]
+    writes = [item for item in operations if item.returned is None and item.action != "get"]
     if any(map(_reads_and_writes, answered)):
-        return found
-    compared = {item.expected for item in found if item.action == "cas"}
-    seen = {item.result for item in answered if item.action == "get"} | compared
-    return [item for item in found if _written_by(item) in seen]
+        return writes
+    compared = {item.expected for item in writes if item.action == "cas"}
+    observed = {item.result for item in answered if item.action == "get"} | compared
+    return [item for item in writes if _written_by(item) in observed]
 
 
 def _reads_and_writes(operation: Operation) -> bool:
@@ -351,9 +372,9 @@ def check_stale(reads: Iterable[StaleRead], writes: Sequence[tuple[int, Hashable
         reads: In the order in which each reader answered.
         writes: (index, key, value) of the committed entries, in order; value None is a deletion.
     """
-    at: dict[Hashable, tuple[list[int], list[Hashable]]] = {}
+    writes_by_key: dict[Hashable, tuple[list[int], list[Hashable]]] = {}
     for index, key, value in writes:
-        indexes, values = at.setdefault(key, ([], []))
+        indexes, values = writes_by_key.setdefault(key, ([], []))
         indexes.append(index)
         values.append(value)
     latest: dict[Hashable, int] = {}
@@ -362,7 +383,7 @@ def check_stale(reads: Iterable[StaleRead], writes: Sequence[tuple[int, Hashable
         if read.index < before:
             return Verdict(False, key=read.key, why=f"{read.reader} went back from index {before}: {read}")
         latest[read.reader] = read.index
-        indexes, values = at.get(read.key, ([], []))
+        indexes, values = writes_by_key.get(read.key, ([], []))
         position = bisect_right(indexes, read.index)
         value = values[position - 1] if position else ABSENT
         if value != read.value:

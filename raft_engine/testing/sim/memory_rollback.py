@@ -11,8 +11,10 @@ The limits are the same as for an older disk image (`sim/nemesis`): every other 
 everything that the leader held. Followers are not tested separately, because a restored follower is
 detected in the same way as an older disk.
 
-The entries that such a leader writes before it stops are not compared with the entries that it
-lacks. They must never be committed. Source: docs/internals/design.md, rule 6.
+Before it stops, such a leader may write new entries with the same ids as those that it has forgotten.
+So it is exempt from the check of log matching. These entries must never be committed.
+
+Source: docs/internals/design.md, rule 6.
 """
 
 from __future__ import annotations
@@ -71,6 +73,7 @@ def put_leader_back(
         node.set_clock(node.rate, clock - node.clock())
         simulation.void_leases()
         restored = node.start()
+        # A new process stands in for the resumed one. It gets the saved leadership before its first event.
         if restored is not None:
             _lead_on(node, leading)
             if node.handshakes is not None:

@@ -1,12 +1,12 @@
-"""Schedules all faults, each from its own random stream.
+"""Schedules all faults, each from its own random stream. "Nemesis" is Jepsen's name for this role.
 
-The limits. Crashes, partitions, pauses, slow disks and lost unsynced writes may happen to any node
-at any time, because they lose no durable data. Durable data may be damaged on one node at a time
-only (see `sim/operators`), and with these rules:
+The faults stay within limits. Crashes, partitions, pauses, slow disks and lost unsynced writes may
+happen to any node at any time, because they lose no durable data. Durable data may be damaged on one
+node at a time only (see `sim/operators`), and with these rules:
 - Bits flip only where the format guarantees detection: in records that a later seal covers, in one
-  of the two copies of a small value, in the identity, or in a snapshot. Damage in the last record,
-  if the power failure removed its seal too, looks like an interrupted write. No log can distinguish
-  the two.
+  of the two copies of a small value, in the identity, or in a snapshot. (A seal is a mark in the log
+  that says which bytes before it were durable.) The last records are spared. If a power failure
+  removed their seal too, no log could tell their damage from an interrupted write.
 - A machine gets an older image of its disk only while every other voter holds everything that the
   machine's node ever acknowledged, and while the node's vote and configuration are the same as in
   the image. Otherwise the voter would break its promises, which no consensus algorithm survives.
@@ -20,7 +20,7 @@ import random
 import re
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.core.events import (
     AllowNextRevertRequested,
@@ -54,6 +54,7 @@ JUMP_MS_MAX: Final = 1000.0
 WALL_JUMP_MS_MAX: Final = 3_600_000.0
 STARVATION_MS_MAX: Final = 2500.0
 TAKE_AGAIN_MS: Final = 20.0
+"""How often a starved process loses the descriptors that have become free."""
 
 
 class Nemesis:
@@ -67,7 +68,7 @@ class Nemesis:
         self._returns = returns
         self._copies = copies
         self._simulation = simulation
-        self._some = simulation.any_node
+        self._any_node = simulation.any_node
         self._ambushes = simulation.chaos.stream("ambush")
 
     def begin(self) -> None:
@@ -112,9 +113,9 @@ class Nemesis:
         if serial is not None:
             action(serial, self._simulation.chaos.dice(serial))
 
-    def _some_or_leader(self, dice: random.Random, share: float) -> SimNode:
-        """Choose a node, the leader more often than others."""
-        node = self._some(dice)
+    def _leader_or_any(self, dice: random.Random, share: float) -> SimNode:
+        """Return the leader with the probability `share`, and otherwise a random node."""
+        node = self._any_node(dice)
         leader = self._simulation.leader()
         roll = dice.random()
         return leader if leader is not None and roll < share else node
@@ -122,14 +123,14 @@ class Nemesis:
     # -- processes and machines --------------------------------------------------------------------
 
     def _crash(self, serial: int, dice: random.Random) -> None:
-        node = self._some_or_leader(dice, 0.4)
+        node = self._leader_or_any(dice, 0.4)
         if node.may_crash:
             self._simulation.note_fault(serial, "crash", node.me)
             self._simulation.crash_for(node, dice.random() ** 2 * 1500, power=False)
 
     def _power_loss(self, serial: int, dice: random.Random) -> None:
         """The power of one machine fails, or of all machines."""
-        struck = [self._some_or_leader(dice, 0.3)]
+        struck = [self._leader_or_any(dice, 0.3)]
         if dice.random() < 0.2:
             struck = list(self._simulation.nodes.values())
         for node in struck:
@@ -138,7 +139,7 @@ class Nemesis:
                 self._simulation.crash_for(node, dice.random() ** 2 * 1500, power=True)
 
     def _crash_at_disk_call(self, serial: int, dice: random.Random) -> None:
-        node = self._some_or_leader(dice, 0.3)
+        node = self._leader_or_any(dice, 0.3)
         calls = dice.randint(1, 25)
         power = dice.random() < 0.6
         if not node.may_crash:
@@ -148,15 +149,15 @@ class Nemesis:
         node.die_at_call(calls, power=power)
 
     def ambush(self, node: SimNode) -> None:
-        """Kill the process while a vote is being written, and restart it before any other node has
-        noticed.
+        """Sometimes kill a node that has begun to write its vote, and restart it before any other
+        node has noticed. This is called for every `SaveHardState`.
         """
         simulation = self._simulation
         if simulation.chaos.is_over or simulation.faults.ambush == 0 or self._ambushes.random() >= simulation.faults.ambush:
             return
         delay = self._ambushes.random() * 10
-        back = self._ambushes.random() * 50
-        power = self._ambushes.random()
+        down_ms = self._ambushes.random() * 50
+        power = self._ambushes.random() < 0.7
         start_number = node.start_number
         serial = simulation.chaos.due(slot_of("vote_ambush"))
         if serial is None:
@@ -164,25 +165,25 @@ class Nemesis:
 
         def strike() -> None:
             if node.start_number == start_number and node.may_crash:
-                simulation.chaos.note(serial, "vote_ambush", node.me, f", power lost: {power < 0.7}")
-                simulation.crash_for(node, back, power=power < 0.7)
+                simulation.chaos.note(serial, "vote_ambush", node.me, f", power lost: {power}")
+                simulation.crash_for(node, down_ms, power=power)
 
         simulation.at(delay, strike)
 
     def _pause(self, serial: int, dice: random.Random) -> None:
-        node = self._some_or_leader(dice, 0.3)
+        node = self._leader_or_any(dice, 0.3)
         lasts = dice.random() * 800
         node.paused_until = self._simulation.now + lasts
         self._simulation.note_fault(serial, "pause", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
     def _skew(self, serial: int, dice: random.Random) -> None:
-        node = self._some(dice)
+        node = self._any_node(dice)
         rate = 1 + (2 * dice.random() - 1) * SKEW_MAX
         node.set_clock(rate)
         self._simulation.note_fault(serial, "clock_skew", node.me, f" runs at {rate:.4f}", lasts_ms=1000.0)
 
     def _jump(self, serial: int, dice: random.Random) -> None:
-        node = self._some(dice)
+        node = self._any_node(dice)
         jump = dice.random() ** 2 * JUMP_MS_MAX
         node.set_clock(node.rate, jump)
         self._simulation.void_leases()
@@ -193,9 +194,9 @@ class Nemesis:
         self._simulation.note_fault(serial, "clock_jump", node.me, f" by {jump:.0f} ms, its time of day by {wall:.0f} ms")
 
     def _starve(self, serial: int, dice: random.Random) -> None:
-        """The rest of a process takes every descriptor that is free, for a while."""
+        """Let the application around the engine take every free file descriptor for a while."""
         simulation = self._simulation
-        node = self._some_or_leader(dice, 0.4)
+        node = self._leader_or_any(dice, 0.4)
         lasts = dice.random() * STARVATION_MS_MAX
         descriptors = node.descriptors
         until = simulation.now + lasts
@@ -216,32 +217,31 @@ class Nemesis:
     # -- disks -------------------------------------------------------------------------------------
 
     def _slow_disk(self, serial: int, dice: random.Random) -> None:
-        node = self._some(dice)
+        node = self._any_node(dice)
         lasts = 300 + dice.random() * 2000
         node.slow_until = self._simulation.now + lasts
         self._simulation.note_fault(serial, "slow_disk", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
     def _break(self, serial: int, dice: random.Random, kind: str, number: int) -> None:
-        node = self._some(dice)
+        node = self._any_node(dice)
         if node.may_crash:
             self._simulation.note_fault(serial, kind, node.me)
             node.break_disk(number)
 
     def _rot(self, serial: int, dice: random.Random) -> None:
-        node = self._some(dice)
+        """Flip one bit of a node's durable data, at a place where the damage must be detected."""
+        node = self._any_node(dice)
         if not self._may_damage(node):
             return
-        spots = [spot for spot in _rottable(node.disk.durable) if node.disk.find(DATA / spot[0]) is not None]
+        spots = [spot for spot in _rottable(node.disk.durable) if node.disk.find(DATA / spot.name) is not None]
         if not spots:
             return
-        name = dice.choice(spots)
-        at = dice.random()
-        content = node.disk.content(DATA / name[0])
-        offset = name[1] + int(at * (name[2] - name[1]))
-        assert offset < len(content)
-        node.disk.flip(DATA / name[0], offset, 1 << dice.randrange(8))
+        spot = dice.choice(spots)
+        offset = spot.start + int(dice.random() * (spot.end - spot.start))
+        assert offset < len(node.disk.content(DATA / spot.name))
+        node.disk.flip(DATA / spot.name, offset, 1 << dice.randrange(8))
         node.is_rotten = True
-        self._simulation.note_fault(serial, "bit_rot", node.me, f" {name[0]} byte {offset}")
+        self._simulation.note_fault(serial, "bit_rot", node.me, f" {spot.name} byte {offset}")
         self._simulation.at(dice.random() * 2000, lambda: self._strike_rotten(node))
 
     def _strike_rotten(self, node: SimNode) -> None:
@@ -265,22 +265,24 @@ class Nemesis:
 
     def _rollback(self, serial: int, dice: random.Random) -> None:
         """Save an image of the disk now, restore it later."""
-        node = self._some(dice)
+        node = self._any_node(dice)
         if node.under_repair or node.broken or node.engine is None:
             return
         image = node.disk.durable.copy()
         promised = node.durable.copy()
         me = node.me
-        known = node.state.effective.log_id
-        # An image holds more than was reported if a sync was in progress, and less if a truncation
-        # was in progress.
+        membership_id = node.state.effective.log_id
+        # The image may already contain the effect of writes that were not reported as durable yet,
+        # such as an append or a truncation. The check at the next start needs to know these writes.
         unreported = tuple(node.unreported)
 
         def put_back() -> None:
             lost = node.durable.last.index - promised.last.index
-            is_same = node.me == me and node.durable.hard_state == promised.hard_state == node.view.hard_state
-            is_same = is_same and node.engine is not None and node.state.effective.log_id == known
-            if not is_same or lost <= 0 or self._simulation.chaos.is_over or not self.may_be_put_back(node):
+            has_same_vote = node.me == me and node.durable.hard_state == promised.hard_state == node.view.hard_state
+            has_same_membership = node.engine is not None and node.state.effective.log_id == membership_id
+            if not (has_same_vote and has_same_membership):
+                return
+            if lost <= 0 or self._simulation.chaos.is_over or not self.may_be_put_back(node):
                 return
             self._simulation.crash(node, power=True, how="stopped")
             node.disk.visible = image.copy()
@@ -324,13 +326,14 @@ class Nemesis:
     def _isolate(self, serial: int, dice: random.Random) -> None:
         """Isolate one node, or split the cluster in two halves."""
         ids = sorted(self._simulation.nodes)
-        alone = [self._some_or_leader(dice, 0.5).me.node_id]
+        alone = [self._leader_or_any(dice, 0.5).me.node_id]
         if dice.random() < 0.4:
             alone = dice.sample(ids, len(ids) // 2)
         rest = [other for other in ids if other not in alone]
         self._cut(serial, dice, "isolation", {pair for one in alone for pair in both_ways(one, rest)})
 
     def _cut(self, serial: int, dice: random.Random, kind: str, pairs: Iterable[tuple[NodeId, NodeId]]) -> None:
+        """Block the directions `pairs` for a while. Half the time, the senders then lose their connections."""
         simulation = self._simulation
         closed = sorted(pairs)
         lasts = dice.random() * 1500
@@ -357,7 +360,7 @@ class Nemesis:
     def _reset(self, serial: int, dice: random.Random) -> None:
         """End all or some connections of a node. Both sides notice it, or only one."""
         simulation = self._simulation
-        node = self._some_or_leader(dice, 0.7)
+        node = self._leader_or_any(dice, 0.7)
         everywhere = dice.random() < 0.7
         both_sides = dice.random() < 0.7
         others = [other for other in simulation.nodes.values() if other is not node and (everywhere or dice.random() < 0.5)]
@@ -369,7 +372,7 @@ class Nemesis:
         simulation.at(dice.random() ** 2 * 200, simulation.reconnect_all)
 
     def _slow_links(self, serial: int, dice: random.Random) -> None:
-        one = self._some(dice).me.node_id
+        one = self._any_node(dice).me.node_id
         lasts = 200 + dice.random() * 1500
         self._simulation.network.slow(both_ways(one, self._simulation.nodes), self._simulation.now + lasts)
         self._simulation.note_fault(serial, "delay", f"node {one} for {lasts:.0f} ms", lasts_ms=lasts)
@@ -377,9 +380,10 @@ class Nemesis:
     # -- requests ----------------------------------------------------------------------------------
 
     def _election(self, serial: int, dice: random.Random) -> None:
-        node = self._some(dice)
+        """Ask a random node for an election, or sometimes for a heartbeat or a permission to revert."""
+        node = self._any_node(dice)
         pre_vote = dice.random() < 0.5
-        to = self._some(dice).me.node_id
+        to = self._any_node(dice).me.node_id
         roll = dice.random()
         if node.engine is None:
             return
@@ -392,8 +396,8 @@ class Nemesis:
             self._operators.ask(node, lambda ticket: AllowNextRevertRequested(ticket, to, dice.random() < 0.5, 1000.0))
 
     def _transfer(self, serial: int, dice: random.Random) -> None:
-        node = self._simulation.leader() or self._some(dice)
-        to = self._some(dice).me.node_id
+        node = self._simulation.leader() or self._any_node(dice)
+        to = self._any_node(dice).me.node_id
         is_cut = dice.random() < 0.3
         if node.engine is None or to == node.me.node_id:
             return
@@ -403,7 +407,7 @@ class Nemesis:
             self._simulation.at(700.0, self._simulation.network.close(both_ways(to, [node.me.node_id])))
 
     def _snapshot_and_purge(self, serial: int, dice: random.Random) -> None:
-        node = self._some(dice)
+        node = self._any_node(dice)
         is_purge = dice.random() < 0.5
         strict = dice.random() < 0.2
         if node.engine is None:
@@ -418,12 +422,14 @@ class Nemesis:
     # -- operators, at bad moments -----------------------------------------------------------------
 
     def _rejoin(self, serial: int, dice: random.Random) -> None:
-        """Rejoin a node. Half the time, cut other nodes off and kill the leader when the node has
-        been wiped.
+        """Wipe a follower and let it rejoin.
+
+        Half the time, choose the worst moment: cut off a minority, so that new writes need the follower,
+        and kill the leader once the follower is wiped. The minority then returns without these writes.
         """
         simulation = self._simulation
         leader = simulation.leader()
-        node = self._some(dice)
+        node = self._any_node(dice)
         worst = dice.random() < 0.5
         if leader is None or node.engine is None or node is leader or not self._operators.all_healthy(leader):
             return
@@ -435,7 +441,6 @@ class Nemesis:
         away = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
         pairs = {pair for number in away for pair in both_ways(number, simulation.nodes)}
         repairs: list[Callable[[], None]] = []
-
         repair = partial(self._repair_links, repairs)
 
         def wiped() -> None:
@@ -450,7 +455,7 @@ class Nemesis:
 
     def _lose(self, serial: int, dice: random.Random) -> None:
         """Remove a data directory by hand, without asking the cluster."""
-        node = self._some(dice)
+        node = self._any_node(dice)
         leader = self._simulation.leader()
         if leader is not node and self._may_damage(node):
             self._simulation.note_fault(serial, "rejoin_blank", node.me)
@@ -462,8 +467,11 @@ class Nemesis:
             self._simulation.note_fault(serial, "membership_change", "asked of ", leader.me, lasts_ms=500.0)
 
     def _coup(self, serial: int, dice: random.Random) -> None:
-        """Test leases: start an election when some nodes have heard from the leader more recently
-        than others.
+        """Test leases: let a rival take over while the old leader still serves reads.
+
+        First, one follower is cut off from the leader, so that it has heard from the leader less recently
+        than the others. Then the leader is isolated, and the rival campaigns or is handed the leadership.
+        Clients write to the rival and read from the old leader, which must not return an old value.
         """
         simulation = self._simulation
         leader = simulation.leader()
@@ -494,8 +502,10 @@ class Nemesis:
         simulation.at(900.0, partial(self._repair_links, repairs))
 
     def _contest(self, serial: int, dice: random.Random) -> None:
-        """Test votes: two candidates that cannot reach each other, and a crash between their
-        elections.
+        """Test that votes survive a crash.
+
+        Node `one` campaigns while it cannot reach node `other`. Then some node crashes and restarts
+        at once, and `one` campaigns again. Half the time, `other` campaigns too.
         """
         simulation = self._simulation
         if len(simulation.nodes) == 1:
@@ -503,21 +513,21 @@ class Nemesis:
         one, other = (simulation.nodes[number] for number in dice.sample(sorted(simulation.nodes), 2))
         if dice.random() < 0.5 and one.slowness < other.slowness:
             one, other = other, one
-        struck = self._some(dice) if dice.random() < 0.5 else one
+        struck = self._any_node(dice) if dice.random() < 0.5 else one
         repair = simulation.network.close(both_ways(one.me.node_id, [other.me.node_id]))
         self._simulation.note_fault(serial, "contest", one.me, " and ", other.me, ", ", struck.me, " crashes")
 
         def elect(node: SimNode) -> None:
             self._operators.ask(node, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=0.0))
 
-        def back() -> None:
+        def restart_and_elect() -> None:
             simulation.restart(struck)
             elect(one)
 
         def strike() -> None:
             if struck.may_crash:
                 simulation.crash(struck, power=dice.random() < 0.5)
-                simulation.at(dice.random() * 20, back)
+                simulation.at(dice.random() * 20, restart_and_elect)
 
         elect(one)
         simulation.at(dice.random() * 40, strike)
@@ -526,20 +536,33 @@ class Nemesis:
             simulation.at(dice.random() * 80, lambda: elect(other))
 
 
-def _rottable(tree: Tree) -> Iterable[tuple[str, int, int]]:
-    """Yield places where damage must be detected: path below the data directory, first offset, and
-    offset after the last byte.
-    """
+class _Spot(NamedTuple):
+    """The bytes from `start` to before `end` of the file `name`, a path below the data directory."""
+
+    name: str
+    start: int
+    end: int
+
+
+def _rottable(tree: Tree) -> Iterable[_Spot]:
+    """Yield the places where damage must be detected."""
     for path, content in tree.files():
         if content is None or not path.startswith(f"{DATA}/") or "retired" in path:
             continue
         name = path.removeprefix(f"{DATA}/")
         if name.endswith(".seg"):
-            mark = decode_segment_header(content, name).seals.mark if len(content) >= SEGMENT_HEADER_BYTES else 0
-            seals = [found.start() for found in re.finditer(b"(?=%s)" % re.escape(mark.to_bytes(4, "little")), content)]
-            if len(seals) > 3:
-                yield name, SEGMENT_HEADER_BYTES, seals[-3]
+            seals = _seal_offsets(content, name)
+            if len(seals) > 3:  # spare the last batches, whose seals a power failure may still remove
+                yield _Spot(name, SEGMENT_HEADER_BYTES, seals[-3])
         elif name.endswith(".snap") or name == "identity.json":
-            yield name, 0, len(content)
+            yield _Spot(name, 0, len(content))
         elif name in {HARD_STATE_NAME, f"{LOG_DIRECTORY}/{MARKS_NAME}"} and content[:SLOT_BYTES] == content[SLOT_BYTES:]:
-            yield name, 0, len(content[:SLOT_BYTES].rstrip(b"\0"))
+            # Both slots hold the same value, so the second can replace the first.
+            yield _Spot(name, 0, len(content[:SLOT_BYTES].rstrip(b"\0")))
+
+
+def _seal_offsets(segment: bytes, name: str) -> list[int]:
+    """Return every offset at which the segment has the four bytes that mark its seals."""
+    mark = decode_segment_header(segment, name).seals.mark if len(segment) >= SEGMENT_HEADER_BYTES else 0
+    lookahead = b"(?=%s)" % re.escape(mark.to_bytes(4, "little"))  # also finds overlapping matches
+    return [match.start() for match in re.finditer(lookahead, segment)]

@@ -61,15 +61,22 @@ from raft_engine.types.messages import AppendRequest, Message
 T = TypeVar("T")
 
 STARTS_MAX: Final = 1_000_000
-"""The greatest number of starts of one machine in a run. Two machines of a node never use the same
-start number."""
+"""The size of the range of start numbers that each clone has to itself. So a node and its clones
+never use the same start number.
+"""
 CLUSTER: Final = "simulated"
 DATA: Final = Path("/data")
 SEGMENT_BYTES: Final = 4096
 """A segment holds some dozens of entries, so that every run creates and removes segments."""
 CACHE_BYTES: Final = 8192
-"""Older entries are read from the log."""
+"""The size of the entry cache. It is small, so that older entries must be read from the log."""
 READ_MS_MAX: Final = 2.0
+_FAILING_CALLS: Final = {
+    errno.EIO: {"pread", "pwrite", "fdatasync", "fsync"},
+    errno.ENOSPC: {"pwrite"},
+    errno.EBADF: {"fdatasync", "fsync"},
+}
+"""The calls that fail for each argument of `SimNode.break_disk`."""
 _NO_INCARNATION: Final = Incarnation("")
 _TICKED: Final = Ticked()
 
@@ -100,8 +107,12 @@ class MadeDurable(msgspec.Struct, frozen=True):
 
 
 class Wiped(msgspec.Struct, frozen=True):
-    """Tells watchers that the disk was changed from outside. `how` is `kept_vote`, `blank` or
-    `rolled_back`.
+    """Tells watchers that the disk was changed from outside.
+
+    Attributes:
+        how: `kept_vote`, `blank`, `copied` or `rolled_back`.
+        until: For `kept_vote`, the entry up to which the node must recover. For `copied` and
+            `rolled_back`, the last entry that the disk now holds.
     """
 
     how: str
@@ -113,7 +124,7 @@ Watch = Callable[["SimNode", Notice, list[Command], float], None]
 
 
 class SavedDisk(NamedTuple):
-    """A disk, with the data that were durable on it."""
+    """A saved disk, with the `SimNode` attributes of these names that say what its log must hold."""
 
     disk: SimDisk
     durable: DiskImage
@@ -170,13 +181,17 @@ class SimNode:
     """
 
     takes_no_part = False
-    """The directory is a copy that is not confirmed yet, or the node is fenced."""
+    """Whether the node is excluded, because it is fenced or runs on an unconfirmed copy of its directory."""
     is_put_back = False
     """Whether the node continues to lead with an older memory (`sim/memory_rollback`)."""
     outdated_disk: SimDisk | None = None
-    """A disk that lacks what the node has acknowledged on another disk. The node cannot detect that."""
+    """The original disk, if it was put back after its copy had participated. It lacks what the node
+    acknowledged on the copy, and the node cannot detect that.
+    """
     previous_disk: SavedDisk | None = None
-    """The directory that a copy has replaced, while the copy has acknowledged nothing."""
+    """The directory that a copy has replaced. It is kept until the copy is confirmed, because until
+    then the node can return to it without losing anything.
+    """
 
     def __init__(self, simulation: World, node_id: NodeId, clone: int = 0) -> None:
         self.simulation = simulation
@@ -187,12 +202,15 @@ class SimNode:
         self.machine = CheckedMachine(self)
         self.data_dir: DataDir | None = None
         self.start_number = clone * STARTS_MAX
-        """Number of starts so far."""
+        """Identifies the current process. It grows at each start and each end, so a delayed action
+        can tell whether the process that scheduled it still runs.
+        """
         self.handshakes: Handshakes | None = None
-        """The object that reports the boots of the running process, if boots are compared
-        (`Faults.exchanges_starts`).
+        """The object that reports the boots of the running process. None in runs in which nodes do
+        not compare their boots (`Faults.exchanges_starts`).
         """
         self.confirming: Confirming | None = None
+        """The object that gets a copied directory confirmed. It exists whenever `handshakes` does."""
         self.view = DiskImage()
         """The content of the log, durable or not, according to the core's commands."""
         self.durable = DiskImage()
@@ -204,7 +222,7 @@ class SimNode:
         self.is_rotten = False
         """Whether some of the node's data was altered on the disk."""
         self.needs_reboot = False
-        """A sync failed, so the kernel's memory cannot be trusted."""
+        """Whether the next start is preceded by a power loss, because the machine had disk errors."""
         self.under_repair = False
         """An operator is working on the node, so nothing else starts it."""
         self.paused_until = 0.0
@@ -218,6 +236,7 @@ class SimNode:
         """The longest sync of this disk, as a share of `Faults.fsync_ms_max`."""
         self.dice = simulation.chaos.stream(f"node {node_id} clone {clone}" if clone else f"node {node_id}")
         self.rate = 1.0
+        """The speed of the machine's monotonic clock, relative to virtual time."""
         self._clock_since = 0.0
         self._clock_base = 1000.0
         self.wall_jump_ms = 0.0
@@ -225,11 +244,11 @@ class SimNode:
         never does.
         """
         self.tickets = Tickets()
-        self._hands: Dispatcher | None = None
-        self._last_post = 0.0
+        self._dispatcher: Dispatcher | None = None
+        self._last_post_at = 0.0
         self._die_at_call: int | None = None
         self._die_of_power = False
-        self._disk_error: tuple[int, str] | None = None
+        self._disk_error: int | None = None
         self.open_process()
 
     @property
@@ -253,11 +272,12 @@ class SimNode:
         return self.disk is self.outdated_disk
 
     def forget_copy(self) -> None:
-        """Record that the copy on which the node runs is confirmed."""
+        """Let the node participate, and forget the directory that a copy has replaced."""
         self.takes_no_part = False
         self.previous_disk = None
 
     def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None:
+        """Probe the address of another node; see `SimCluster.answers_at_address`."""
         return self.simulation.answers_at_address(node_id, self)
 
     # -- time --------------------------------------------------------------------------------------
@@ -272,7 +292,7 @@ class SimNode:
         self.rate = rate
 
     def wall_ms(self) -> float:
-        """Return the machine's time of day, since the new year in which every run begins."""
+        """Return the machine's wall clock, in milliseconds since the fixed date on which every run begins."""
         return self.simulation.now + self.wall_jump_ms
 
     def later(self, delay_ms: float, action: Callable[[], None]) -> None:
@@ -324,11 +344,11 @@ class SimNode:
         return self.descriptors is None or not self.descriptors.are_used_up
 
     def break_disk(self, number: int) -> None:
-        """Let disk calls fail with this error until the node is started again. EBADF means a failed
-        sync.
+        """Let disk calls fail with the errno `number` until the node is started again.
+
+        EBADF is only a label for a disk on which nothing but the syncs fail. They fail with EIO.
         """
-        names = {errno.EIO: "pread pwrite fdatasync fsync", errno.ENOSPC: "pwrite", errno.EBADF: "fdatasync fsync"}
-        self._disk_error = number, names[number]
+        self._disk_error = number
         self.needs_reboot = number == errno.EIO and self.dice.random() < 0.5
 
     def repair(self) -> None:
@@ -342,19 +362,19 @@ class SimNode:
             self._die_at_call -= 1
             if self._die_at_call <= 0:
                 raise ProcessEnds
-        if self._disk_error is not None and call in self._disk_error[1]:
-            number = errno.EIO if self._disk_error[0] == errno.EBADF else self._disk_error[0]
+        if self._disk_error is not None and call in _FAILING_CALLS[self._disk_error]:
+            number = errno.EIO if self._disk_error == errno.EBADF else self._disk_error
             raise OSError(number, os.strerror(number), str(path))
 
     def lose_power(self, dice: random.Random) -> bool:
-        """Keep any part of the unsynced data. Return whether a write was torn."""
+        """Cut the power, and keep a random part of the unsynced data. Return whether a write was torn."""
         pending = self.disk.pending
         mode = dice.random()
-        kept: list[Change] = []
+        kept: list[Change] = []  # in one case of ten, nothing is kept
         torn = False
-        if mode < 0.3:
+        if mode < 0.3:  # the changes reached the disk in order, up to some point
             kept = pending[: dice.randint(0, len(pending))]
-        elif mode < 0.9:
+        elif mode < 0.9:  # each change, and each sector of a write, is kept or lost on its own
             for change in pending:
                 if isinstance(change, Write) and len(change.data) + change.offset % SECTOR_BYTES > SECTOR_BYTES:
                     sectors = list(_sectors(change))
@@ -369,15 +389,16 @@ class SimNode:
     def holds_on_disk(self, entry: Entry) -> bool:
         """Return whether the exact bytes of the entry are on the disk, whatever is in memory."""
         tree = self.disk.durable
-        data = tree.names[ROOT].get(DATA.name)
-        log = tree.names[data].get(LOG_DIRECTORY) if data is not None else None
-        if log is None:
+        data_directory = tree.names[ROOT].get(DATA.name)
+        log_directory = tree.names[data_directory].get(LOG_DIRECTORY) if data_directory is not None else None
+        if log_directory is None:
             return False
-        names = tree.names[log]
+        # A segment is named after its first index.
+        files = tree.names[log_directory]
         return any(
-            tree.contents[names[name]].find(entry.record) >= 0
-            for name in sorted(names, reverse=True)
-            if name.endswith(".seg") and int(name[:-4]) <= entry.index
+            tree.contents[files[name]].find(entry.record) >= 0
+            for name in sorted(files, reverse=True)
+            if name.endswith(".seg") and int(name.removesuffix(".seg")) <= entry.index
         )
 
     # -- starting ----------------------------------------------------------------------------------
@@ -432,7 +453,9 @@ class SimNode:
             self.simulation.crash(self, power=self._die_of_power, how="crash_at_disk_call")
         except (RaftError, OSError) as error:
             self.broken = f"{type(error).__name__}: {error}"
-            if self.simulation.faults.durable_share and not self.is_rotten and "the state machine" in self.broken:
+            # A state machine on disk may prevent a start only if a fault has corrupted the disk.
+            is_store_refused = self.simulation.faults.durable_share > 0 and "the state machine" in self.broken
+            if is_store_refused and not self.is_rotten:
                 self.simulation.violated(f"durability: {self.me} does not start: {error}")
             self.disk.kill()
         return None
@@ -444,7 +467,7 @@ class SimNode:
         data_dir.ensure_first_entry()
         self.machine = self._new_machine()
         restored = restore_node(data_dir.log, data_dir.snapshots, self.machine)
-        self._look_at_log(data_dir, restored)
+        self._check_recovered_log(data_dir, restored)
         simulation = self.simulation
         if simulation.faults.exchanges_starts:
             self.handshakes = Handshakes(self, data_dir)
@@ -454,10 +477,10 @@ class SimNode:
         self.broken = ""
         self.tickets = Tickets()
         threads = _Threads(self)
-        self._last_post = simulation.now
+        self._last_post_at = simulation.now
         cache = EntryCache(restored.last.index, CACHE_BYTES)
         config = simulation.config
-        self._hands = Dispatcher(
+        self._dispatcher = Dispatcher(
             config=config,
             log=data_dir.log,
             snapshots=data_dir.snapshots,
@@ -483,10 +506,13 @@ class SimNode:
         return restored
 
     def _new_machine(self) -> CheckedMachine:
-        """Return the state machine. Whether it is on disk is fixed for each node."""
+        """Return a state machine, on disk or in memory. The choice depends only on the seed and the
+        node id, so that every start of the node makes the same choice.
+        """
         simulation = self.simulation
         share = simulation.faults.durable_share
-        if share and simulation.workload is None and random.Random(f"{simulation.seed} {self.node_id}").random() < share:  # noqa: S311 (repeatable)
+        roll = random.Random(f"{simulation.seed} {self.node_id}").random()  # noqa: S311 (repeatable)
+        if roll < share and simulation.workload is None:
             return CheckedFileStore(self, FileStore(DATA, self.files))
         return CheckedMachine(self)
 
@@ -500,16 +526,16 @@ class SimNode:
         if self.confirming is not None:
             self.confirming.begin()
 
-    def _look_at_log(self, data_dir: DataDir, restored: Restored) -> None:
-        """Compare the data found with the durable data."""
+    def _check_recovered_log(self, data_dir: DataDir, restored: Restored) -> None:
+        """Check that the recovered log holds all that was durable. Then reset `view` and `durable` to it."""
         entries: list[Entry] = []
         while (after := restored.purged.index + len(entries)) < restored.last.index:
             entries += data_dir.log.read(LogIndex(after), restored.last.index, 1 << 20)
         data_dir.log.verify()
-        found = DiskImage(restored.hard_state, restored.purged, entries)
-        self.simulation.checks.recovered(self, found)
-        self.view = found
-        self.durable = found.copy()
+        recovered = DiskImage(restored.hard_state, restored.purged, entries)
+        self.simulation.checks.recovered(self, recovered)
+        self.view = recovered
+        self.durable = recovered.copy()
         self.unreported.clear()
         self.is_rotten = False  # every byte of the log was verified
 
@@ -522,7 +548,7 @@ class SimNode:
         self.open_process()
 
     def forget_promises(self, hard_state: HardState) -> None:
-        """Expect nothing but `hard_state` at the next start, because the data are gone."""
+        """Record that the log was removed, so that the next start is expected to find only `hard_state`."""
         self.durable = DiskImage(hard_state)
         self.view = self.durable.copy()
         self.unreported.clear()
@@ -535,7 +561,7 @@ class SimNode:
         """End the process. Its disk stays."""
         self.start_number += 1
         self.engine = None
-        self._hands = None
+        self._dispatcher = None
         self.data_dir = None
         self.handshakes = self.confirming = None
         self._die_at_call = None
@@ -560,13 +586,13 @@ class SimNode:
             self.later(self.paused_until - self.simulation.now, lambda: self.feed(event))
             return
         engine = self.engine
-        hands = self._hands
-        assert hands is not None
-        hands.notice(event)
+        dispatcher = self._dispatcher
+        assert dispatcher is not None
+        dispatcher.notice(event)
         try:
             commands = engine.handle(event, self.clock())
         except RolledBack as error:
-            self._end_for_good(str(error))
+            self._fence_and_fail(str(error))
             return
         if not commands and isinstance(event, Ticked):
             self.simulation.record(self, event, commands)
@@ -575,12 +601,13 @@ class SimNode:
         self.simulation.record(self, event, commands)
         if commands:
             self._carry_out(commands)
+        # The commands may have ended the process. A leader restored from memory is exempt from the checks.
         if self.engine is engine and not self.is_put_back:
             self.simulation.checks.node(self, engine)
 
-    def _end_for_good(self, why: str) -> None:
-        """Stop an engine that has found that it lacks acknowledged data. As in a real node, later
-        starts are excluded.
+    def _fence_and_fail(self, why: str) -> None:
+        """Stop an engine that has found that it lacks acknowledged data. As a real node does, fence
+        its directory, so that the node stays excluded after a restart.
         """
         data_dir = self.data_dir
         if data_dir is not None and self.confirming is not None:
@@ -592,14 +619,14 @@ class SimNode:
     def post(self, event: Event) -> None:
         """Report the result of a command to the engine, in order, at once or a little later."""
         now = self.simulation.now
-        self._last_post = max(self._last_post, now + self.dice.random() ** 3)
+        self._last_post_at = max(self._last_post_at, now + self.dice.random() ** 3)
         if isinstance(event, SnapshotBuilt | SnapshotInstalled):
             self.simulation.checks.state_at(self, self.machine)
-        self.later(self._last_post - now, lambda: self.feed(event))
+        self.later(self._last_post_at - now, lambda: self.feed(event))
 
     def _carry_out(self, commands: list[Command]) -> None:
-        hands = self._hands
-        if hands is None:
+        dispatcher = self._dispatcher
+        if dispatcher is None:
             return
         for command in commands:
             if isinstance(command, LogCommand):
@@ -609,8 +636,8 @@ class SimNode:
                 self.unreported.append(command)
 
         def carry_out() -> None:
-            hands.dispatch(commands)
-            hands.flush()
+            dispatcher.dispatch(commands)
+            dispatcher.flush()
 
         self.guarded(carry_out)
 
@@ -626,7 +653,8 @@ class SimNode:
         limit = self.simulation.faults.fsync_ms_max * self.slowness
         if self.simulation.now < self.slow_until:
             limit = 10 * limit + 50.0
-        return self.dice.random() * limit + max(0.0, min(self.stall_ms, self.stalled_until - self.simulation.now))
+        stall_ms = max(0.0, min(self.stall_ms, self.stalled_until - self.simulation.now))
+        return self.dice.random() * limit + stall_ms
 
 
 class _LogWorker(LogWorker):

@@ -74,7 +74,13 @@ class Operators:
     # -- rejoin: the vote is kept ------------------------------------------------------------------
 
     def rejoin(self, node: SimNode, leader: SimNode, wiped: Callable[[], None], dice: random.Random) -> None:
-        """Wipe a node in the safe way."""
+        """Wipe a node in the safe way, and call `wiped` soon afterwards.
+
+        The steps are those of the runbook. The node is stopped first, so that it acknowledges nothing after
+        the barrier. The barrier is an entry that a quorum holds without the node. Once it is committed, the
+        leader is asked to permit the node's return, and the node is wiped. If the barrier fails or takes
+        too long, the node is started again with its data.
+        """
         if node.under_repair or node is leader or node.me.node_id == leader.me.node_id:
             return
         node.under_repair = True
@@ -88,7 +94,7 @@ class Operators:
                 node.under_repair = False
                 self._simulation.boot(node)
 
-        def armed(barrier: LogId) -> None:
+        def wipe_after_barrier(barrier: LogId) -> None:
             # If the faults were repaired or the node was started meanwhile, the barrier is too old.
             if not node.under_repair or node.start_number != start_number:
                 return
@@ -96,15 +102,15 @@ class Operators:
             self._wipe(node, barrier)
             self._simulation.at(dice.random() * 10, wiped)
 
-        def held(outcome: Outcome) -> None:
+        def on_barrier(outcome: Outcome) -> None:
             if isinstance(outcome, BarrierOutcome):
-                self.ask(leader, lambda ticket: AllowNextRevertRequested(ticket, node.node_id, True, 60_000.0))
-                self._simulation.at(dice.random() * 300, lambda: armed(outcome.log_id))
+                self.ask(leader, lambda ticket: AllowNextRevertRequested(ticket, node.node_id, allow=True, ttl_ms=60_000.0))
+                self._simulation.at(dice.random() * 300, lambda: wipe_after_barrier(outcome.log_id))
             else:
                 give_up()
 
         excluded = frozenset({node.me.node_id})
-        self.ask(leader, lambda ticket: BarrierRequested(ticket, excluded, 1000.0), held)
+        self.ask(leader, lambda ticket: BarrierRequested(ticket, excluded, 1000.0), on_barrier)
         self._simulation.at(GIVE_UP_MS, give_up)
 
     def _wipe(self, node: SimNode, barrier: LogId) -> None:
@@ -158,7 +164,9 @@ class Operators:
         simulation.at(permitted_ms, self.allow_all)
 
     def allow_all(self) -> None:
-        """Permit every node that the leader fences because it returned with fewer entries."""
+        """Permit the return of every member that has a new incarnation, or that the leader fences
+        because it came back with fewer entries.
+        """
         leader = self._simulation.leader()
         if leader is None or leader.leading is None:
             return
@@ -204,8 +212,8 @@ class Operators:
             for node in simulation.nodes.values():
                 if node.broken and not node.under_repair and leader.state.membership.is_member(node.me):
                     self._repair(node, leader)
-            fenced = leader.leading.progress.values() if leader.leading is not None else ()
-            if any(progress.mode is Mode.REVERTED for progress in fenced) and self._chance.random() < 0.3:
+            targets = leader.leading.progress.values() if leader.leading is not None else ()
+            if any(progress.mode is Mode.REVERTED for progress in targets) and self._chance.random() < 0.3:
                 self.allow_all()
         for node in simulation.nodes.values():
             if node.broken and not node.under_repair and (leader is None or not _is_known(leader, node)):
@@ -215,6 +223,7 @@ class Operators:
         simulation.at(LOOK_EVERY_MS, lambda: self.look(look_at_copies))
 
     def _repair(self, node: SimNode, leader: SimNode) -> None:
+        """Bring back a member that does not start: mostly by `rejoin` if that is possible, and otherwise by `lose`."""
         dice = self._chance
         membership = leader.state.membership
         if membership.is_joint or any(other.under_repair for other in self._simulation.nodes.values()):
@@ -245,4 +254,5 @@ def _is_healthy(node: SimNode) -> bool:
 
 
 def _is_known(leader: SimNode, node: SimNode) -> bool:
+    """Return whether the leader's configuration names the node's id, with any incarnation."""
     return leader.engine is not None and leader.state.membership.names(node.me.node_id)

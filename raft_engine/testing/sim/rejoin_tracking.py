@@ -26,6 +26,7 @@ WAYS: Final = (PLANNED, BLANK, BY_HAND, OLDER_COPY)
 class _Away(NamedTuple):
     way: str
     must_hold: int
+    """The commit index of the cluster when the node lost its data."""
 
 
 class Returns:

@@ -39,6 +39,7 @@ _TEXT_MIN: Final = 60
 _LANE: Final = 8
 _ROLES: Final = {ServerState.LEADER: "L", ServerState.CANDIDATE: "C"}
 _SENT_AWAY: Final = {"answers: not_leader", "answers: no_leader"}
+"""The effects of a client's request that was only sent to another node. Such a request gets no row."""
 _DOWN: Final = "."
 _LOSSES: Final = {
     "drop": "fault: a message is lost",
@@ -74,17 +75,18 @@ class Recorder:
         self.skipped: deque[float] = deque(maxlen=100_000)
         """The times of the steps that changed nothing."""
         self._roles: dict[NodeId, str] = {}
-        self._known: dict[NodeId, tuple[object, ...]] = {}
+        self._previous: dict[NodeId, tuple[object, ...]] = {}
+        """The role, term, commit index and pre-vote term of each running node after its last event."""
         self._sent: deque[tuple[object, float, Command]] = deque(maxlen=2000)
-        """The messages sent, with their times. The commands are kept so that no new object gets the
-        id of an old command.
+        """The `_key`, time and command of each recent message. A key may contain the `id` of the message.
+        Keeping the command keeps the message alive, so that no new object gets that id.
         """
 
     def watch(self, node: SimNode, event: Notice, commands: Sequence[Command], now: float) -> None:
         """See `sim/node.Watch`."""
         if not self._roles:
             self._roles = dict.fromkeys(node.simulation.nodes, _DOWN)
-        texts = [*self._changes(node), *event_text.done(commands)]
+        texts = [*self._note_changes(node), *event_text.done(commands)]
         source = None
         if isinstance(event, MessageReceived):
             source = event.sender.node_id
@@ -104,20 +106,20 @@ class Recorder:
         else:
             self.skipped.append(now)
 
-    def _changes(self, node: SimNode) -> Iterator[str]:
-        """Yield the changes of the node's role and commit index."""
+    def _note_changes(self, node: SimNode) -> Iterator[str]:
+        """Record the node's role, term and commit index, and yield a text for each change."""
         if node.engine is None:
             self._roles[node.node_id] = _DOWN
-            self._known.pop(node.node_id, None)
+            self._previous.pop(node.node_id, None)
             return
         state = node.engine.state
         role = state.server_state()
         candidate = state.candidate
         self._roles[node.node_id] = _ROLES.get(role, "|")
         pre_vote = candidate.term if candidate is not None and candidate.pre_vote else 0
-        now = (role, state.term, state.committed, pre_vote)
-        old_role, old_term, old_committed, old_pre_vote = self._known.get(node.node_id, now)
-        self._known[node.node_id] = now
+        current = (role, state.term, state.committed, pre_vote)
+        old_role, old_term, old_committed, old_pre_vote = self._previous.get(node.node_id, current)
+        self._previous[node.node_id] = current
         if role != old_role or state.term != old_term:
             if role is ServerState.LEADER:
                 yield f"LEADS T{state.term}"
@@ -133,11 +135,17 @@ class Recorder:
             yield f"committed is {state.committed}"
 
     def _sent_at(self, source: NodeId, target: NodeId, message: Message, now: float) -> float:
+        """Return when `message` was sent, or `now` if that is no longer known."""
         wanted = _key(source, target, message)
         return next((at for key, at, _command in self._sent if key == wanted), now)
 
 
 def _key(source: NodeId, target: NodeId, sent: Message | ReplicateEntries) -> object:
+    """Return a value that identifies a message both when it is sent and when it arrives.
+
+    The core sends an append as a `ReplicateEntries` command, which arrives as another object. So
+    appends are identified by their fields.
+    """
     if isinstance(sent, AppendRequest | ReplicateEntries):
         return source, target, sent.vote, sent.session, sent.round, sent.prev.index
     return source, target, id(sent)
@@ -190,7 +198,7 @@ def _lines(row: Row, ids: Sequence[NodeId], lane: int, width: int) -> Iterator[s
 
 
 def _is_news(event: Notice, head: str, texts: list[str]) -> bool:
-    """Return whether an event other than a message gets a row. `texts` are its effects."""
+    """Return whether an event other than a message gets a row. `head` describes it, and `texts` its effects."""
     if isinstance(event, LogIoFlushed):
         return bool(texts)
     if isinstance(event, ClientWritesRequested | ReadsRequested):

@@ -29,6 +29,7 @@ ABSENCE_MS: Final = 3000.0
 CATCH_UP_MS: Final = 8000.0
 """How long a follower may go without new data while it catches up."""
 BYTES_FACTOR: Final = 1.3
+"""A follower may be sent this many times the bytes that it needs."""
 CHECK_EVERY_MS: Final = 100.0
 
 
@@ -71,7 +72,9 @@ class Slowness:
 
         def is_over() -> bool:
             if simulation.now > deadline:
-                self._fail(f"a leader emerges: no new leader has committed an entry within {allowed_ms:.0f} ms")
+                self._fail_unless_excused(
+                    f"a leader emerges: no new leader has committed an entry within {allowed_ms:.0f} ms"
+                )
                 return True
             return bool(simulation.committed) and simulation.committed[-1].term > term
 
@@ -82,15 +85,16 @@ class Slowness:
         simulation = self._simulation
         simulation.note_fault(serial, "narrow_link", follower.me)
         simulation.crash(follower, power=False)
-        had = len(simulation.committed)
-        simulation.at(ABSENCE_MS, lambda: self._catch_up(dice, leader, follower, had))
+        committed_at_stop = len(simulation.committed)
+        simulation.at(ABSENCE_MS, lambda: self._catch_up(dice, leader, follower, committed_at_stop))
 
-    def _catch_up(self, dice: random.Random, leader: SimNode, follower: SimNode, had: int) -> None:
+    def _catch_up(self, dice: random.Random, leader: SimNode, follower: SimNode, committed_at_stop: int) -> None:
         """Start the follower behind a link that is only a few times as fast as the clients."""
         simulation = self._simulation
-        missed_bytes = sum(len(entry.record) for entry in simulation.committed[had:])
-        wire = Wire(dice.choice(LATENCIES_MS), max(1.0, missed_bytes / ABSENCE_MS) * dice.uniform(2.0, 4.0))
-        wire.news_at = simulation.now
+        missed_bytes = sum(len(entry.record) for entry in simulation.committed[committed_at_stop:])
+        written_bytes_per_ms = max(1.0, missed_bytes / ABSENCE_MS)
+        wire = Wire(latency_ms=dice.choice(LATENCIES_MS), bytes_per_ms=written_bytes_per_ms * dice.uniform(2.0, 4.0))
+        wire.new_data_at = simulation.now
         simulation.network.wires = {
             (leader.node_id, follower.node_id): wire,
             (follower.node_id, leader.node_id): Wire(wire.latency_ms),
@@ -105,17 +109,22 @@ class Slowness:
             if leadership is None or leader.leading is not leadership or follower.me not in leadership.progress:
                 return True  # without pre-votes, a follower that waits for a request may depose the leader
             if wire.sent_bytes > BYTES_FACTOR * wire.needed_bytes:
-                self._fail(f"bytes in proportion: {follower.me} was sent {wire.sent_bytes} bytes for {wire.needed_bytes}")
+                self._fail_unless_excused(
+                    f"bytes in proportion: {follower.me} was sent {wire.sent_bytes} bytes for {wire.needed_bytes}"
+                )
                 return True
-            if simulation.now > wire.news_at + CATCH_UP_MS:
-                self._fail(f"a follower catches up: {follower.me} has received nothing new for {CATCH_UP_MS:.0f} ms")
+            if simulation.now > wire.new_data_at + CATCH_UP_MS:
+                self._fail_unless_excused(
+                    f"a follower catches up: {follower.me} has received nothing new for {CATCH_UP_MS:.0f} ms"
+                )
                 return True
             progress = leadership.progress[follower.me]
             return progress.matching >= goal and progress.snapshot is None and progress.next > leader.state.log.last.index
 
         self._end_when(is_over, follower)
 
-    def _fail(self, what: str) -> None:
+    def _fail_unless_excused(self, what: str) -> None:
+        """Fail the run, unless it has other faults, which may rightly cause delays and repeated messages."""
         if all(fault.kind in SLOW_KINDS for fault in self._simulation.chaos.happened):
             self._simulation.violated(what)
 

@@ -35,7 +35,7 @@ class Stalls:
         if leader is None or simulation.now < self._until or simulation.network.cut:
             return
         kind = dice.choice(STALL_KINDS)
-        lasts = min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms
+        lasts = min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms  # mostly just longer than the check allows
         sick = list(simulation.nodes.values())
         if kind != "all_disks_crawl":
             sick = [leader if dice.random() < 0.7 else dice.choice(sick)]
@@ -52,7 +52,10 @@ class Stalls:
         self._check(sick, len(self._clients.acknowledged), simulation.now)
 
     def _check(self, sick: list[SimNode], acknowledged: int, since: float) -> None:
-        """Until the fault ends, require a write within the allowed time while a healthy majority exists."""
+        """Until the fault ends, require a write within the allowed time while a healthy majority exists.
+
+        The allowed time counts from `since`, when `acknowledged` writes had succeeded.
+        """
         simulation = self._simulation
         healthy = {
             node.me: node.engine for node in simulation.nodes.values() if node.engine is not None and node not in sick

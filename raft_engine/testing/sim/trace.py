@@ -45,8 +45,13 @@ _SUFFIXES: Final = "abcdefghijklmnopqrstuvwxyz"
 
 @dataclass(frozen=True)
 class After:
-    """The state of a node after an event. All values are indexes, except the last entry's term and
-    `pending`, the number of writes that are not durable yet.
+    """The state of a node after an event.
+
+    Attributes:
+        known_to_lead: Whether the node knows that the node it voted for has won the term.
+        last, committed, flushed, snapshot, purged: Indexes of the log.
+        config: The index of the effective configuration.
+        pending: The number of writes that are not durable yet.
     """
 
     term: int
@@ -86,7 +91,9 @@ class _Watched:
 
     after: After
     outstanding: deque[IoId] = field(default_factory=deque)
+    """The writes that are not durable yet."""
     installing_term: int = 0
+    """The term of the leader that sent the snapshot which is being received or installed."""
 
 
 class TraceRecorder:
@@ -128,6 +135,7 @@ class TraceRecorder:
     # -- starts ------------------------------------------------------------------------------------
 
     def _booted(self, node: SimNode, restored: Restored, commands: list[Command]) -> None:
+        """Record a start. A restart is the step `Crash`, and a first start with a log makes the node a founder."""
         state = node.state
         server = self.name(node.me)
         outstanding = deque(command.io_id for command in commands if isinstance(command, LogCommand))
@@ -143,25 +151,27 @@ class TraceRecorder:
     # -- events ------------------------------------------------------------------------------------
 
     def _handled(self, me: PeerId, state: RaftState, event: Event, commands: list[Command]) -> None:
+        """Record the lines for an event that the core has handled."""
         watched = self._watched[me]
         before = watched.after
         writes = [command for command in commands if isinstance(command, LogCommand)]
-        lines = [*self._meaning(me, state, event, commands, watched)]
-        lines += self._besides(me, state, before, event, commands)
+        lines = [*self._event_steps(me, state, event, commands, watched)]
+        lines += self._further_steps(me, state, before, event, commands)
         watched.outstanding.extend(command.io_id for command in writes)
         after = replace(after_of(state), pending=len(watched.outstanding))
         watched.after = after
         if not lines and after != before:
             # the specification does not have such a step, so TLC reports it
             lines.append(Line("Nothing", self.name(me)))
-        if lines and not (_is_idle(lines) and after == before and not watched.outstanding):
+        is_idle = _is_idle(lines) and after == before and not watched.outstanding
+        if lines and not is_idle:
             lines[-1] = replace(lines[-1], after=after)
             self.lines += lines
 
-    def _meaning(
+    def _event_steps(
         self, me: PeerId, state: RaftState, event: Event, commands: list[Command], watched: _Watched
     ) -> Sequence[Line]:
-        """Return the steps for the event itself."""
+        """Return the steps for the event itself, and update `watched` for a flush or a snapshot chunk."""
         server = self.name(me)
         if isinstance(event, LogIoFlushed):
             count = 0
@@ -189,7 +199,9 @@ class TraceRecorder:
         upto = message.entries[-1].index if message.entries else message.prev.index
         return [Line("Append", server, (term, message.prev.index, message.prev.term, upto, message.committed))]
 
-    def _besides(self, me: PeerId, state: RaftState, before: After, event: Event, commands: list[Command]) -> Sequence[Line]:
+    def _further_steps(
+        self, me: PeerId, state: RaftState, before: After, event: Event, commands: list[Command]
+    ) -> Sequence[Line]:
         """Return the steps that the node took in addition, for example as a leader."""
         server = self.name(me)
         after = after_of(state)
@@ -219,17 +231,17 @@ def after_of(state: RaftState) -> After:
     elif state.candidate is not None:
         role = "pre" if state.candidate.pre_vote else "candidate"
     return After(
-        state.vote.term,
-        node_name(state.vote.node_id),
-        state.vote.committed,
-        role,
-        state.log.last.index,
-        state.log.last.term,
-        state.committed,
-        state.flushed,
-        state.snapshot.last_log_id.index,
-        state.log.purged.index,
-        state.effective.log_id.index,
+        term=state.vote.term,
+        voted_for=node_name(state.vote.node_id),
+        known_to_lead=state.vote.committed,
+        role=role,
+        last=state.log.last.index,
+        last_term=state.log.last.term,
+        committed=state.committed,
+        flushed=state.flushed,
+        snapshot=state.snapshot.last_log_id.index,
+        purged=state.log.purged.index,
+        config=state.effective.log_id.index,
     )
 
 
@@ -257,8 +269,8 @@ def _of_elections(server: str, before: After, after: After, message: Message | N
     if after.role == "pre" and before.role != "pre":
         lines.append(Line("PreCampaign", server))
     if after.role == "candidate" and after.term > before.term:
-        asked = before.role == "pre" and isinstance(message, VoteResponse)
-        lines.append(Line("Campaign", server, (after.term, int(asked))))
+        won_pre_vote = before.role == "pre" and isinstance(message, VoteResponse)
+        lines.append(Line("Campaign", server, (after.term, int(won_pre_vote))))
     if after.role == "leader" and before.role != "leader":
         lines.append(Line("Win", server))
     return lines
@@ -276,7 +288,9 @@ def _steps_down(before: After, after: After, message: Message | None) -> bool:
 
 
 def _is_granted(state: RaftState, candidate: PeerId, request: VoteRequest, commands: list[Command]) -> bool:
-    """Find the answer among the messages that are sent now or when the vote is durable."""
+    """Return whether the node granted `request`. Its answer is either sent at once, or is the newest
+    of the messages that wait until the vote is durable.
+    """
     said = [(command.target, command.message) for command in commands if isinstance(command, SendMessage)]
     waiting = [(action.target, action.message) for _, action in state.pending_io if isinstance(action, SendWhenFlushed)]
     for target, answer in [*said, *waiting[-1:]]:
@@ -287,4 +301,7 @@ def _is_granted(state: RaftState, candidate: PeerId, request: VoteRequest, comma
 
 def _is_idle(lines: Sequence[Line]) -> bool:
     """Return whether these lines may describe a heartbeat that changed nothing."""
-    return [line.step for line in lines] == ["Append"] and lines[0].numbers[1] == lines[0].numbers[3]
+    if [line.step for line in lines] != ["Append"]:
+        return False
+    _term, prev_index, _prev_term, upto, _committed = lines[0].numbers
+    return upto == prev_index

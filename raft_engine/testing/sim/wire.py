@@ -18,9 +18,10 @@ class Wire:
     sent_bytes: int = 0
     needed_bytes: int = 0
     """The bytes that had to be sent: each entry once, and one snapshot."""
-    news_at: float = 0.0
-    """When the last of the needed bytes arrives."""
+    new_data_at: float = 0.0
+    """When the last bytes arrive that were not sent before."""
     _free_at: float = 0.0
+    """When the link has finished sending what is queued."""
     _entries: set[LogId] = field(default_factory=set)
     _snapshot_bytes: int = 0
 
@@ -32,7 +33,7 @@ class Wire:
         # The microsecond keeps rounding errors from reordering empty messages.
         self._free_at = max(self._free_at, now) + size / self.bytes_per_ms + 0.001
         if new:
-            self.news_at = self._free_at + self.latency_ms
+            self.new_data_at = self._free_at + self.latency_ms
         return self._free_at + self.latency_ms - now
 
     def _measure(self, message: Message | None) -> tuple[int, int]:
