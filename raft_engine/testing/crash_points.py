@@ -14,10 +14,9 @@ these are tried:
     recovery failed          one call fails during the start after a crash
     file altered             a byte or a sector of a properly closed file is changed
 
-After a crash, the store must hold the state after some call, or a state in the middle of the
-interrupted call.
-It must never hold less than what was durable (`Call.is_promise`).
-What the store has shown once, it must show again after the next crash.
+After a crash, the store must hold a *legal* state: the state after some call, or a state in the middle
+of the interrupted call. It must never hold less than what was durable (`Call.is_promise`).
+The content that a store has *shown* after a start must be there again after the next crash.
 An altered file must change nothing or must be refused. It must never be read as valid data.
 
 To test a `LogStorage` of your own (for a `SnapshotStorage`, see `snapshot_scripts`):
@@ -69,8 +68,11 @@ class Effort:
     Attributes:
         recoveries_every: The starts after a power loss that are interrupted.
         cuts_every: The ways to interrupt such a start that are tried.
+        failed_recoveries_every: The starts after a power loss in which each disk call is made to fail.
+        go_on_every: The power losses after which the recovered store gets further calls.
         kills_then_calls_every: The kills after which the store is used until the power fails.
         losses_every: The power losses that are tried after such a kill.
+        bytes_every: The bytes of a closed store that are altered.
     """
 
     recoveries_every: int = 1
@@ -141,14 +143,21 @@ def explore(
 
 
 class _Exploration(Generic[S, V]):
+    """Checks all crash points of one script.
+
+    Throughout this class, `done` counts the steps of the disk's journal, and `completed` counts the calls
+    of the store that have returned, the opening included. `legal` is the contents that the store may show,
+    and `where` describes the crash point for the message of a failure.
+    """
+
     def __init__(self, subject: Subject[S, V], script: Script[S, V], effort: Effort, starts: Starts[V]) -> None:
         self._subject = subject
         self._script = script
         self._effort = effort
         self._before = subject.blank if script.before is None else script.before
-        self._seen: set[tuple[int, ...]] = set()
+        self._checked_states: set[tuple[int, ...]] = set()
         self._starts = starts
-        self._counts: Counter[str] = Counter()
+        self._occasions: Counter[str] = Counter()
         self.report = Report(script.name)
         self._recording = self._record()
 
@@ -163,9 +172,9 @@ class _Exploration(Generic[S, V]):
             completed = self._recording.completed(done)
             legal = self._recording.legal(completed, self._before)
             for loss in losses(disk):
-                if self._is_new(loss.key, completed):
+                if self._first_visit(loss.key, completed):
                     where = f"{self._where(done)}: power lost, {loss.what}"
-                    self._judge(loss, legal, "power lost", where)
+                    self._judge_loss(loss, legal, "power lost", where)
 
     def kills(self) -> None:
         """Kill the process at every moment at which the kernel holds data that the disk lacks."""
@@ -178,24 +187,24 @@ class _Exploration(Generic[S, V]):
             state = disk.copy()
             where = f"{self._where(done)}: killed"
             self._count("killed")
-            if self._is_due("killed, then went on", self._effort.kills_then_calls_every):
-                self._fail_going_on(state.copy(), legal, where)
+            if self._sample("killed, then went on", self._effort.kills_then_calls_every):
+                self._use_until_power_loss(state.copy(), legal, where)
             self._cut_recoveries(state, legal, where, "killed")
 
     def failed_calls(self) -> None:
         """Fail each disk call once, to each extent. Then kill the process or cut the power."""
-        names: dict[int, str] = {}
+        call_names: dict[int, str] = {}  # by number, as far as earlier passes have reached them
         for extent in Extent:
             for fatal in count(1):
-                if fatal in names and not extent.applies_to(names[fatal]):
+                if fatal in call_names and not extent.applies_to(call_names[fatal]):
                     continue
                 error = _ERRORS[fatal % 2]
                 files = FailingFiles(self._recording.start.copy(), fatal, error, extent, _dice("first"))
                 completed = self._run_to_failure(files)
                 if files.failed is None:
-                    break
+                    break  # the script makes fewer than `fatal` calls
                 name, path = files.failed
-                names[fatal] = name
+                call_names[fatal] = name
                 where = (
                     f"call {fatal} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
                     f"in {self._call_name(completed)}"
@@ -205,7 +214,7 @@ class _Exploration(Generic[S, V]):
     def altered_files(self) -> None:
         """Each byte and each sector of a properly closed store is changed."""
         closed = self._recording.closed
-        expected = self._recording.stages[-1][-1]
+        expected = self._recording.final
         for path, content in closed.image():
             if content is None or not self._subject.is_checked(path):
                 continue
@@ -241,7 +250,7 @@ class _Exploration(Generic[S, V]):
         disk.journal = recording.journal
         store = self._subject.open(SimFiles(disk, dice=_dice("first")))
         opened = [self._subject.after_start(self._before)]
-        self._note(recording, store, opened, "without any crash, after the opening", is_promise=True)
+        self._record_call(recording, store, opened, "without any crash, after the opening", is_promise=True)
         store = self._record_calls(recording, store, self._script.calls, "without any crash, after")
         self._subject.close(store)
         disk.kill()
@@ -252,11 +261,12 @@ class _Exploration(Generic[S, V]):
     def _record_calls(self, recording: Recording[V], store: S, calls: Sequence[Call[S, V]], where: str) -> S:
         for call in calls:
             store = call.do(store)
-            stages = call.stages(recording.stages[-1][-1])
-            self._note(recording, store, stages, f"{where} {call.name}", is_promise=call.is_promise)
+            stages = call.stages(recording.final)
+            self._record_call(recording, store, stages, f"{where} {call.name}", is_promise=call.is_promise)
         return store
 
-    def _note(self, recording: Recording[V], store: S, stages: Sequence[V], where: str, *, is_promise: bool) -> None:
+    def _record_call(self, recording: Recording[V], store: S, stages: Sequence[V], where: str, *, is_promise: bool) -> None:
+        """Add a completed call to the recording, and check that the store holds the call's last stage."""
         recording.stages.append(stages)
         recording.promises.append(is_promise)
         recording.ends.append(len(recording.journal))
@@ -283,6 +293,7 @@ class _Exploration(Generic[S, V]):
         return completed
 
     def _check_it_refuses(self, store: S, completed: int, files: FailingFiles) -> None:
+        """Check that a store in which a call has failed refuses further changes."""
         try:
             for call in self._subject.go_on(self._recording.stages[completed - 1][-1]):
                 store = call.do(store)
@@ -294,28 +305,31 @@ class _Exploration(Generic[S, V]):
 
     # --- judging ----------------------------------------------------------------------------------
 
-    def _judge(self, loss: Loss, legal: list[V], kind: str, where: str) -> None:
+    def _judge_loss(self, loss: Loss, legal: list[V], kind: str, where: str) -> None:
         """Start the store on what a crash left. In some cases, interrupt or fail that start, or use
         the store further.
         """
         self._count(kind)
-        if self._is_due("go on", self._effort.go_on_every):
+        if self._sample("go on", self._effort.go_on_every):
             state = loss.disk()
             self._judge_going_on(self._start(state, legal, where), state, where)
         else:
-            self._look(loss, legal, where)
-        if self._is_due("recovery cut", self._effort.recoveries_every):
+            self._check_after_loss(loss, legal, where)
+        if self._sample("recovery cut", self._effort.recoveries_every):
             self._cut_recoveries(loss.disk(), legal, where, "recovery cut")
-        if self._is_due("recovery failed", self._effort.failed_recoveries_every):
+        if self._sample("recovery failed", self._effort.failed_recoveries_every):
             self._fail_recoveries(loss.disk(), legal, where)
 
     def _judge_going_on(self, store: S, state: SimDisk, where: str) -> None:
+        """Make further calls on a recovered store, and check that their effects survive a power loss."""
         recording = self._go_on(store, state, where)
-        expected = [recording.stages[-1][-1]]
-        self._look(_all_lost(state), expected, f"{where}; then it went on, and all that was unsynced was lost")
+        expected = [recording.final]
+        self._check_after_loss(
+            _lose_unsynced(state), expected, f"{where}; then it went on, and all that was unsynced was lost"
+        )
         self._count("went on")
 
-    def _fail_going_on(self, state: SimDisk, legal: list[V], where: str) -> None:
+    def _use_until_power_loss(self, state: SimDisk, legal: list[V], where: str) -> None:
         """Use the store after a kill, until a power failure loses what the killed process had not
         synced.
 
@@ -330,8 +344,10 @@ class _Exploration(Generic[S, V]):
         for done, step in enumerate(recording.journal, 1):
             disk.repeat(step)
             expected = recording.legal(recording.completed(done), recording.stages[0][-1])
-            for loss in losses(disk, lambda _: self._is_due("went on, then power lost", self._effort.losses_every)):
-                self._look(loss, expected, f"{where}; then it went on until step {done}, power lost, {loss.what}")
+            for loss in losses(disk, lambda _: self._sample("went on, then power lost", self._effort.losses_every)):
+                self._check_after_loss(
+                    loss, expected, f"{where}; then it went on until step {done}, power lost, {loss.what}"
+                )
                 self._count("killed, then went on")
 
     def _go_on(self, store: S, state: SimDisk, where: str) -> Recording[V]:
@@ -341,7 +357,7 @@ class _Exploration(Generic[S, V]):
         recording: Recording[V] = Recording(state.copy())
         state.journal = recording.journal
         found = self._subject.look(store)
-        self._note(recording, store, [found], where, is_promise=True)
+        self._record_call(recording, store, [found], where, is_promise=True)
         try:
             self._record_calls(recording, store, self._subject.go_on(found), f"{where}; then it went on with")
         except RaftError as error:
@@ -349,41 +365,49 @@ class _Exploration(Generic[S, V]):
         return recording
 
     def _judge_failure(self, disk: SimDisk, completed: int, where: str) -> None:
+        """Check the disk that a failed call has left: after each possible power loss, and after a kill."""
         legal = self._recording.legal(completed, self._before)
         for loss in losses(disk):
-            if self._is_new(loss.key, completed):
-                self._judge(loss, legal, "call failed", f"{where}, then power lost, {loss.what}")
+            if self._first_visit(loss.key, completed):
+                self._judge_loss(loss, legal, "call failed", f"{where}, then power lost, {loss.what}")
         disk.kill()
-        if not self._is_new(_key(disk.visible), _key(disk.durable), completed, len(disk.pending)):
+        if not self._first_visit(_key(disk.visible), _key(disk.durable), completed, len(disk.pending)):
             return
-        found = self._shown(disk, legal, f"{where}, then killed")
+        found = self._start_and_close(disk, legal, f"{where}, then killed")
         self._count("call failed")
-        self._look(_all_lost(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost")
+        self._check_after_loss(
+            _lose_unsynced(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost"
+        )
 
     def _cut_recoveries(self, state: SimDisk, legal: list[V], where: str, kind: str) -> None:
-        """Interrupt the start at each of its steps. Once a start has shown some state, a later
-        start must show the same state.
+        """Kill the process on `state`, and let the power fail at each step of the next start.
+
+        The start first runs undisturbed, to record its steps. These steps are then repeated one by one on a
+        replica of the disk. A power loss between them may leave any legal content. After the last step, the
+        store has shown its content, so only that content is allowed.
         """
         replica = state.copy()
         state.kill()
         journal: list[Step] = []
         state.journal = journal
         store = self._start(state, legal, where)
-        found = self._subject.look(store)
-        shown_at = len(journal)
+        shown = self._subject.look(store)
+        step_count = len(journal)
         self._subject.close(store)
-        for done in range(shown_at + 1):
+        for done in range(step_count + 1):
+            is_finished = done == step_count
             if done:
                 replica.repeat(journal[done - 1])
-            elif shown_at:
+            elif not is_finished:
                 continue  # nothing was done yet: this moment was checked already
-            expected = [found] if done == shown_at else legal
-            always = 2 if done == shown_at else 0  # nothing lost, all lost
-            for loss in losses(replica, partial(self._is_cut_due, kind, always)):
-                self._look(loss, expected, f"{where}; recovery cut after step {done}, {loss.what}")
+            expected = [shown] if is_finished else legal
+            always = 2 if is_finished else 0  # the first two losses are "nothing lost" and "all lost"
+            for loss in losses(replica, partial(self._sample_cut, kind, always)):
+                self._check_after_loss(loss, expected, f"{where}; recovery cut after step {done}, {loss.what}")
                 self._count(kind)
 
     def _fail_recoveries(self, state: SimDisk, legal: list[V], where: str) -> None:
+        """Let each disk call of a start fail in turn. The next start must show a legal content, and keep it."""
         for fatal in count(1):
             files = FailingFiles(state.copy(), fatal, _ERRORS[fatal % 2], Extent.NOT_DONE, _dice("again"))
             try:
@@ -396,11 +420,12 @@ class _Exploration(Generic[S, V]):
                 return
             files.disk.kill()
             again = f"{where}; {files.failed} failed in the recovery"
-            found = self._shown(files.disk, legal, again)
-            self._look(_all_lost(files.disk), [found], f"{again}; started again, then power lost")
+            found = self._start_and_close(files.disk, legal, again)
+            self._check_after_loss(_lose_unsynced(files.disk), [found], f"{again}; started again, then power lost")
             self._count("recovery failed")
 
     def _judge_altered(self, state: SimDisk, expected: V, where: str) -> None:
+        """Check that the store refuses an altered file, or shows the content from before the change."""
         self._count("file altered")
         with ExitStack() as cleanup:
             try:
@@ -414,7 +439,7 @@ class _Exploration(Generic[S, V]):
         if not self._subject.agrees(found, self._subject.after_start(expected)):
             raise self._failure(where, [expected], found)
 
-    def _look(self, loss: Loss, legal: list[V], where: str) -> None:
+    def _check_after_loss(self, loss: Loss, legal: list[V], where: str) -> None:
         """Check what the store shows after a power loss. The store is started only if the result is
         not cached.
         """
@@ -427,12 +452,14 @@ class _Exploration(Generic[S, V]):
         self._subject.close(store)
         self._starts.note(loss, files, found)
 
-    def _shown(self, state: SimDisk, legal: list[V], where: str) -> V:
+    def _start_and_close(self, state: SimDisk, legal: list[V], where: str) -> V:
+        """Start the store, check its content, close it, and return the content."""
         store, found = self._open(SimFiles(state, dice=_dice("again")), legal, where)
         self._subject.close(store)
         return found
 
     def _start(self, state: SimDisk, legal: list[V], where: str) -> S:
+        """Start the store, check its content, and return the open store."""
         return self._open(SimFiles(state, dice=_dice("again")), legal, where)[0]
 
     def _open(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
@@ -450,23 +477,26 @@ class _Exploration(Generic[S, V]):
         if not any(self._subject.agrees(found, view) for view in expected):
             raise self._failure(where, expected, found)
 
-    # --- in parts ---------------------------------------------------------------------------------
+    # --- helpers ----------------------------------------------------------------------------------
 
-    def _is_new(self, *key: int) -> bool:
-        if key in self._seen:
+    def _first_visit(self, *key: int) -> bool:
+        """Mark the state that `key` identifies as checked. Return False if it was checked before."""
+        if key in self._checked_states:
             return False
-        self._seen.add(key)
+        self._checked_states.add(key)
         return True
 
-    def _is_due(self, kind: str, every: int) -> bool:
-        """Return True once in `every` calls. The first time differs between scripts, so that all
-        kinds of moments are covered.
-        """
-        self._counts[kind] += 1
-        return (self._counts[kind] + len(self._script.name)) % every == 0
+    def _sample(self, kind: str, every: int) -> bool:
+        """Count an occasion for a check of this kind, and return True for one in `every` occasions.
 
-    def _is_cut_due(self, kind: str, always: int, number: int) -> bool:
-        return number < always or self._is_due(kind, self._effort.cuts_every)
+        The length of the script's name serves as an offset, so that scripts sample different moments.
+        """
+        self._occasions[kind] += 1
+        return (self._occasions[kind] + len(self._script.name)) % every == 0
+
+    def _sample_cut(self, kind: str, always: int, number: int) -> bool:
+        """Return whether to try the loss with this number: the first `always` losses, and a sample of the rest."""
+        return number < always or self._sample(kind, self._effort.cuts_every)
 
     def _count(self, kind: str) -> None:
         self.report.points[kind] += 1
@@ -493,7 +523,8 @@ def _dice(seed: str) -> random.Random:
     return random.Random(seed)  # noqa: S311 (an exploration must be repeatable)
 
 
-def _all_lost(disk: SimDisk) -> Loss:
+def _lose_unsynced(disk: SimDisk) -> Loss:
+    """Drop the unsynced changes of `disk`, and return the only power loss that is then possible."""
     disk.pending.clear()
     return next(losses(disk))
 

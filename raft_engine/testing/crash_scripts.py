@@ -14,7 +14,9 @@ from raft_engine.storage.files import Files
 from raft_engine.testing.sim.disk import SimDisk, Step
 
 S = TypeVar("S")
+"""An open store."""
 V = TypeVar("V")
+"""A view: everything that a store holds, as a value that can be compared."""
 DATA: Final = Path("/data")
 """Where a subject keeps its files. `/data` exists and is empty when the subject is opened for the
 first time."""
@@ -58,14 +60,15 @@ class Subject(Generic[S, V]):
         open: Starts the store, as after a crash. Whatever the store shows from then on must be
             durable.
         look: Returns everything that the store holds.
+        blank: The content of a store in an empty directory.
         agrees: Compares a found state with an expected state.
-        after_start: Returns what a store holds after another start.
+        after_start: Takes the content of a store, and returns its content after a restart.
         is_checked: Returns whether the store must notice an altered byte in the file with this
             path.
         go_on: Returns further calls for a store with this content. After the last call, everything
             must be durable.
-        refuses_after_failure: Calls of which one must raise after a failed call, because the store
-            must then refuse changes.
+        refuses_after_failure: Whether the store must refuse all changes after one of its calls has
+            failed. If so, one of the calls of `go_on` must then raise.
     """
 
     open: Callable[[Files], S]
@@ -81,8 +84,15 @@ class Subject(Generic[S, V]):
 
 @dataclass
 class Recording(Generic[V]):
-    """What a script did without a crash. `ends[i]` is the length of the journal when call `i` had
-    returned, and call 0 is the opening.
+    """What a script did without a crash. The lists of calls count the opening of the store as call 0.
+
+    Attributes:
+        start: The disk before the first step of `journal`.
+        journal: Every change and sync of the disk.
+        ends: For each call, the length of the journal when the call had returned.
+        stages: For each call, what the store may hold during it; see `Call.stages`.
+        promises: For each call, its `Call.is_promise`.
+        closed: The disk after the store was closed properly.
     """
 
     start: SimDisk
@@ -92,16 +102,23 @@ class Recording(Generic[V]):
     promises: list[bool] = field(default_factory=list)
     closed: SimDisk = field(default_factory=SimDisk)
 
+    @property
+    def final(self) -> V:
+        """The content of the store after the last recorded call."""
+        return self.stages[-1][-1]
+
     def completed(self, done: int) -> int:
         """Return how many calls have returned when `done` steps of the journal are done."""
         return sum(end <= done for end in self.ends)
 
     def legal(self, completed: int, before: V) -> list[V]:
         """Return the states that are allowed when `completed` calls have returned and the next one
-        may have begun.
+        may have begun. `before` is the content before the opening.
+
+        The oldest allowed state is that after the last promise. Every stage of a later call is allowed too.
         """
-        promised = max((number + 1 for number in range(completed) if self.promises[number]), default=0)
-        views = [self.stages[promised - 1][-1] if promised else before]
-        for stages in self.stages[promised : completed + 1]:
+        durable_calls = max((number + 1 for number in range(completed) if self.promises[number]), default=0)
+        views = [self.stages[durable_calls - 1][-1] if durable_calls else before]
+        for stages in self.stages[durable_calls : completed + 1]:
             views += [stage for stage in stages if stage not in views]
         return views

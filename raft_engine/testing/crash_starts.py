@@ -18,7 +18,7 @@ from raft_engine.testing.sim.disk import Loss, SimDisk, SimFiles
 
 
 class WatchedFiles(SimFiles):
-    """Records the files whose bytes or size a process reads, and the files that it asks to create."""
+    """Records the files whose bytes or size a process reads, and the files whose creation time it asks for."""
 
     def __init__(self, disk: SimDisk, dice: random.Random) -> None:
         super().__init__(disk, dice=dice)
@@ -39,13 +39,21 @@ class WatchedFiles(SimFiles):
 
 
 class _Questions(NamedTuple):
-    """The files that a start depended on, as positions in `Loss.nodes`."""
+    """The files that a start depended on, as positions in `Loss.nodes`.
+
+    Attributes:
+        read: The files whose bytes or size the store read.
+        dated: The files whose creation time it asked for. The node number stands for that time.
+    """
 
     read: tuple[int, ...]
     dated: tuple[int, ...]
 
     def answers(self, loss: Loss) -> int:
-        return hash((*map(loss.contents.__getitem__, self.read), *map(loss.nodes.__getitem__, self.dated)))
+        """Return a hash of what the store would learn about these files after `loss`."""
+        contents = [loss.contents[position] for position in self.read]
+        creation_times = [loss.nodes[position] for position in self.dated]
+        return hash((*contents, *creation_times))
 
 
 class Starts(Generic[V]):
@@ -53,7 +61,9 @@ class Starts(Generic[V]):
 
     def __init__(self) -> None:
         self._by_layout: dict[int, dict[_Questions, dict[int, V]]] = {}
+        """What the store showed: by the names on the disk, then by its questions, then by their answers."""
         self._views: dict[V, V] = {}
+        """One object for each distinct view, to save memory."""
 
     def shown(self, loss: Loss) -> V | None:
         """Return what the store shows after `loss`, or None if no such disk is cached."""

@@ -48,6 +48,8 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
 
     Args:
         examples: The values to draw for fields of these names.
+        depth: The remaining levels of nesting. From 0 on, collections are empty and optional values are
+            None, so that recursive types end. Ten levels later, the type counts as one that cannot be drawn.
 
     Raises:
         CannotDraw: The type is unknown.
@@ -76,19 +78,22 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
 
 def _collection(cls: Any, arguments: tuple[Any, ...], count: int, draw_part: Callable[[Any], Any]) -> Any:
     """Return a collection of `count` drawn items, or a tuple of the length that its annotation gives."""
-    first = arguments[0] if arguments else str
+    key_or_item_type = arguments[0] if arguments else str
     if issubclass(cls, Mapping):
-        unnamed = int if arguments else Any  # `Counter[str]` names only its keys
-        item = arguments[1] if len(arguments) > 1 else unnamed
-        pairs = {draw_part(first): draw_part(item) for _ in range(count)}
+        default_value_type = int if arguments else Any  # `Counter[str]` names only its keys
+        value_type = arguments[1] if len(arguments) > 1 else default_value_type
+        pairs = {draw_part(key_or_item_type): draw_part(value_type) for _ in range(count)}
         return defaultdict(None, pairs) if cls is defaultdict else pairs
     if cls is tuple and arguments and ... not in arguments:
         return tuple(map(draw_part, arguments))
-    items = [draw_part(first) for _ in range(count)]
+    items = [draw_part(key_or_item_type) for _ in range(count)]
     return cls(items) if cls in SEQUENCES else items
 
 
 def _instance(cls: Any, chance: random.Random, draw_field: Any) -> Any:
+    """Return an instance of `cls`, or of one of its known subclasses. `draw_field` gets the name and the
+    annotation of each argument. An argument with a default is passed half the time.
+    """
     if is_typeddict(cls):
         return {name: draw_field(name, annotation) for name, annotation in hints_of(cls).items()}
     if kind_of(cls) is None or cls.__module__ == "builtins":
@@ -105,6 +110,6 @@ def _instance(cls: Any, chance: random.Random, draw_field: Any) -> Any:
     named = [one for one in wanted if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)]
     fields = {}
     for one in named:
-        written = Any if one.annotation is one.empty else one.annotation
-        fields[one.name] = draw_field(one.name, hints.get(one.name, written))
+        declared = Any if one.annotation is one.empty else one.annotation
+        fields[one.name] = draw_field(one.name, hints.get(one.name, declared))
     return cls(**fields)

@@ -52,13 +52,14 @@ class FailingFiles(SimFiles):
         extent: Extent = Extent.NOT_DONE,
         dice: random.Random | None = None,
     ) -> None:
-        super().__init__(disk, self._count, dice)
+        super().__init__(disk, self._count_or_fail, dice)
         self.calls = 0
         self.fatal = fatal
         self.failed: tuple[str, Path] | None = None
         self._error = error
         self._extent = extent
         self._do_anyway: Callable[[], None] | None = None
+        """The part of the current call that takes effect even if the call fails."""
 
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         write = partial(super().pwrite, descriptor, offset=offset)
@@ -88,7 +89,8 @@ class FailingFiles(SimFiles):
         self._do_anyway = partial(self._half_sync, node)
         super()._sync(name, node, path)
 
-    def _count(self, name: str, path: Path) -> None:
+    def _count_or_fail(self, name: str, path: Path) -> None:
+        """Count a call before it happens. If it is the fatal one, do its surviving part and raise."""
         if self.failed is not None:
             return
         self.calls += 1
@@ -96,7 +98,7 @@ class FailingFiles(SimFiles):
             return
         self.failed = name, path
         if name in _CHANGES and self._do_anyway is not None:
-            self._do_anyway()
+            self._do_anyway()  # this may repeat the call, which now passes because `failed` is set
         raise OSError(self._error, os.strerror(self._error), str(path))
 
     def _half_sync(self, node: int) -> None:

@@ -34,6 +34,8 @@ from raft_engine.types.vote import Vote
 SEGMENT_BYTES: Final = 2048
 """The scripts fill segments of this size exactly, and with one byte more or less. Any other size
 can be tested as well."""
+_SECTOR_ENTRY_BYTES: Final = SECTOR_BYTES - HEADER_BYTES
+"""The number of data bytes with which an entry is exactly as long as a sector."""
 OpenLog = Callable[[Path, Files], LogStorage]
 
 
@@ -95,16 +97,17 @@ MARKED: Final = HardState(vote(999, committed=True).vote, Recovery(log_id(999, 9
 
 
 def large(term: int, first: int, last: int, size: int = 300) -> list[Entry]:
+    """Return the entries `first` … `last`, each with `size` bytes of data."""
     return [entry(term, index, bytes([index % 256]) * size) for index in range(first, last + 1)]
 
 
 def _fill(term: int, first: int, last: int, size: int = 300) -> Op:
-    """Return the call that appends large entries, of which a few fill a segment."""
+    """Return the call that appends the entries `first` … `last` of `term`. A few of them fill a segment."""
     return append(large(term, first, last, size))
 
 
-def _blank(first: int, last: int, term: int = 1) -> Op:
-    """Return the call that appends entries without data."""
+def _blank(term: int, first: int, last: int) -> Op:
+    """Return the call that appends the entries `first` … `last` of `term`, without data."""
     return append(blanks(first, last, term))
 
 
@@ -159,13 +162,16 @@ def script(name: str, *ops: Op) -> Script[OpenedLog, LogView]:
     return Script(name, [Call(str(op), partial(_perform, op), partial(stages, op), op in {SYNC, REOPEN}) for op in ops])
 
 
-def _go_on(found: LogView) -> Sequence[Call[OpenedLog, LogView]]:
+def _go_on(recovered: LogView) -> Sequence[Call[OpenedLog, LogView]]:
     """Use the log as under a new leader: remove the last entry, append a shorter one, save another
     vote.
     """
-    last = found.state.last.index
-    cut = [truncate(last - 1)] if last > found.state.purged.index else []
-    return script("", *cut, append([entry(999, last + 1 - len(cut))]), SYNC, save(MARKED), SYNC).calls
+    last = recovered.state.last.index
+    kept = max(last - 1, recovered.state.purged.index)
+    ops = [append([entry(999, kept + 1)]), SYNC, save(MARKED), SYNC]
+    if kept < last:
+        ops.insert(0, truncate(kept))
+    return script("", *ops).calls
 
 
 def _perform(op: Op, opened: OpenedLog) -> OpenedLog:
@@ -213,12 +219,12 @@ def _mixed(seed: int) -> Iterator[Op]:
     term = 1
     purged = log_id(0, 0)
     last = 0
-    terms: list[int] = [0]
+    terms: list[int] = [0]  # the term of each entry, by index
     for _ in range(12):
         match chance.choice(["append", "append", "append", "truncate", "purge", "vote", "reset", "reopen"]):
             case "append":
                 count = chance.choice([1, 2, 5])
-                yield append(large(term, last + 1, last + count, chance.choice([0, 100, 476, 700])))
+                yield append(large(term, last + 1, last + count, chance.choice([0, 100, _SECTOR_ENTRY_BYTES, 700])))
                 last += count
                 terms += [term] * count
             case "truncate" if last > purged.index:
@@ -266,47 +272,61 @@ of a sector.
 """
 
 
-def _forger(first: int) -> Entry:
-    """Return the first entry of a log. The entry's data looks like the entries `first + 1` …, at a
-    place where a batch of a reused segment begins a sector.
+def _forger() -> Entry:
+    """Return an entry 1 that sets a trap for the reuse of its segment file.
+
+    Its data holds valid records of the entries 10 to 17, and they begin at the file's second sector. When
+    the file is reused, the scripts write the real entry 10 at that very place. If that write is torn
+    there, recovery must not take the stale bytes for entries.
     """
-    records = b"".join(entry(1, first + at, b"forged").record for at in range(1, 9))
-    return entry(1, 1, bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - SEAL_BYTES - HEADER_BYTES) + records)
+    padding_to_sector = bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - SEAL_BYTES - HEADER_BYTES)
+    records = b"".join(entry(1, index, b"forged").record for index in range(10, 18))
+    return entry(1, 1, padding_to_sector + records)
+
+
+def _pairs(term: int, first: int, last: int) -> list[Op]:
+    """Return the calls that append the entries `first` … `last` of `term`, two at a time and without data."""
+    return [_blank(term, index, index + 1) for index in range(first, last, 2)]
+
+
+def _purge_and_refill(first: int) -> list[Op]:
+    """Return the calls that purge all but the two entries before `first`, and append six entries from there."""
+    return [_purge(1, first - 3), _fill(1, first, first + 5), SYNC]
 
 
 # In a long script, a line holds the calls that become durable together.
 LOG_SCRIPTS: Final = (
-    script("append one", _blank(1, 1), SYNC),
-    script("append in batches", _fill(1, 1, 4), SYNC, _fill(1, 5, 6), SYNC, _blank(7, 9), SYNC),
-    script("append nothing", append([]), SYNC, _blank(1, 2), append([]), SYNC),
-    script("many appends before a sync", *(_blank(at, at + 1) for at in range(1, 12, 2)), SYNC),
+    script("append one", _blank(1, 1, 1), SYNC),
+    script("append in batches", _fill(1, 1, 4), SYNC, _fill(1, 5, 6), SYNC, _blank(1, 7, 9), SYNC),
+    script("append nothing", append([]), SYNC, _blank(1, 1, 2), append([]), SYNC),
+    script("many appends before a sync", *_pairs(1, 1, 12), SYNC),
     script("a batch over several segments", _fill(1, 1, 18), SYNC),
-    script("batches over segments", _fill(1, 1, 5), SYNC, _fill(1, 6, 14), SYNC, _blank(15, 16), SYNC),
+    script("batches over segments", _fill(1, 1, 5), SYNC, _fill(1, 6, 14), SYNC, _blank(1, 15, 16), SYNC),
     script("entries larger than a segment", _fill(1, 1, 2, 3000), SYNC, _fill(2, 3, 3, 5000), SYNC),
-    script("a segment filled to the last byte", _fill(1, 1, 1, _FULL), SYNC, _blank(2, 3), SYNC),
-    script("a segment with room for a seal", _fill(1, 1, 1, _FULL - 16), SYNC, _blank(2, 2), SYNC),
-    script("a segment with room for half a seal", _fill(1, 1, 1, _FULL - 8), SYNC, _blank(2, 2), SYNC),
-    script("a segment one byte too small", _fill(1, 1, 1, _FULL + 1), SYNC, _blank(2, 2), SYNC),
-    script("entries of a sector", _fill(1, 1, 3, 476), SYNC, _fill(1, 4, 7, 476), SYNC),
-    script("entries of zeros", append([entry(1, at, bytes(400)) for at in range(1, 4)]), SYNC, _blank(4, 4), SYNC),
+    script("a segment filled to the last byte", _fill(1, 1, 1, _FULL), SYNC, _blank(1, 2, 3), SYNC),
+    script("a segment with room for a seal", _fill(1, 1, 1, _FULL - 16), SYNC, _blank(1, 2, 2), SYNC),
+    script("a segment with room for half a seal", _fill(1, 1, 1, _FULL - 8), SYNC, _blank(1, 2, 2), SYNC),
+    script("a segment one byte too small", _fill(1, 1, 1, _FULL + 1), SYNC, _blank(1, 2, 2), SYNC),
+    script("entries of a sector", _fill(1, 1, 3, _SECTOR_ENTRY_BYTES), SYNC, _fill(1, 4, 7, _SECTOR_ENTRY_BYTES), SYNC),
+    script("entries of zeros", append([entry(1, at, bytes(400)) for at in range(1, 4)]), SYNC, _blank(1, 4, 4), SYNC),
     script("votes", save(vote(1)), SYNC, save(vote(2)), SYNC, save(vote(2, committed=True)), SYNC),
     script("votes before a sync", save(vote(1)), save(vote(2)), save(vote(3)), SYNC, save(vote(4)), save(vote(5)), SYNC),
     script(
         "votes between entries",
-        *(save(vote(1)), _blank(1, 3), SYNC),
+        *(save(vote(1)), _blank(1, 1, 3), SYNC),
         *(save(vote(2)), _fill(2, 4, 6), save(vote(3)), _fill(3, 7, 9), SYNC),
     ),
     script(
         "a recovery marker set and cleared",
         *(save(HardState(vote(4).vote, Recovery(log_id(4, 99), "x" * 400))), SYNC),
-        *(_blank(1, 2), save(vote(5)), SYNC),
+        *(_blank(1, 1, 2), save(vote(5)), SYNC),
     ),
     script("truncate in a segment", _fill(1, 1, 5), SYNC, truncate(2), SYNC, _fill(2, 3, 3), SYNC),
     script("truncate over segments", _fill(1, 1, 16), SYNC, truncate(3), SYNC, _fill(2, 4, 9), SYNC),
     script("truncate at a segment's end", _fill(1, 1, 11), SYNC, truncate(5), _fill(2, 6, 7), SYNC),
-    script("truncate everything", _fill(1, 1, 9), SYNC, truncate(0), SYNC, _blank(1, 2, term=2), SYNC),
-    script("truncate twice", _fill(1, 1, 12), SYNC, truncate(8), truncate(2), _blank(3, 4, term=3), SYNC),
-    script("truncate what was not synced", _blank(1, 2), SYNC, _fill(1, 3, 9), truncate(4), SYNC),
+    script("truncate everything", _fill(1, 1, 9), SYNC, truncate(0), SYNC, _blank(2, 1, 2), SYNC),
+    script("truncate twice", _fill(1, 1, 12), SYNC, truncate(8), truncate(2), _blank(3, 3, 4), SYNC),
+    script("truncate what was not synced", _blank(1, 1, 2), SYNC, _fill(1, 3, 9), truncate(4), SYNC),
     script(
         "the same entries of another leader",
         *(_fill(1, 1, 4), SYNC),
@@ -314,18 +334,18 @@ LOG_SCRIPTS: Final = (
         *(truncate(2), _fill(3, 3, 4), SYNC),
     ),
     script("a shorter tail, then a start", _fill(1, 1, 4), SYNC, truncate(1), _blank(2, 2, 2), REOPEN, SYNC),
-    script("purge in a segment", _fill(1, 1, 4), SYNC, _purge(1, 2), SYNC, _blank(5, 6), SYNC),
+    script("purge in a segment", _fill(1, 1, 4), SYNC, _purge(1, 2), SYNC, _blank(1, 5, 6), SYNC),
     script("purge segments", _fill(1, 1, 17), SYNC, _purge(1, 12), _fill(1, 18, 20), SYNC),
-    script("purge everything", _fill(1, 1, 9), SYNC, _purge(1, 9), SYNC, _blank(10, 11), SYNC),
-    script("purge beyond the end", _fill(1, 1, 9), SYNC, _purge(2, 30), _blank(31, 32, 2), SYNC),
+    script("purge everything", _fill(1, 1, 9), SYNC, _purge(1, 9), SYNC, _blank(1, 10, 11), SYNC),
+    script("purge beyond the end", _fill(1, 1, 9), SYNC, _purge(2, 30), _blank(2, 31, 32), SYNC),
     script("purge step by step", _fill(1, 1, 13), SYNC, *(_purge(1, at) for at in (2, 5, 6, 11)), SYNC),
-    script("purge what was not synced", _fill(1, 1, 13), _purge(1, 8), _blank(14, 14), SYNC),
+    script("purge what was not synced", _fill(1, 1, 13), _purge(1, 8), _blank(1, 14, 14), SYNC),
     script("purge, then truncate to it", _fill(1, 1, 9), SYNC, _purge(1, 7), truncate(7), SYNC),
     script("truncate, then purge", _fill(1, 1, 13), SYNC, truncate(9), _purge(1, 9), SYNC),
     script("reset", _fill(1, 1, 9), SYNC, _reset(2, 7), SYNC, _fill(2, 8, 12), SYNC),
-    script("reset a new log", _reset(3, 40), SYNC, _blank(41, 43, term=3), SYNC),
-    script("reset backwards", _fill(1, 1, 9), SYNC, _reset(2, 3), _blank(4, 5, term=2), SYNC),
-    script("reset twice", _fill(1, 1, 7), _reset(2, 3), _blank(4, 5, 2), _reset(2, 5), SYNC),
+    script("reset a new log", _reset(3, 40), SYNC, _blank(3, 41, 43), SYNC),
+    script("reset backwards", _fill(1, 1, 9), SYNC, _reset(2, 3), _blank(2, 4, 5), SYNC),
+    script("reset twice", _fill(1, 1, 7), _reset(2, 3), _blank(2, 4, 5), _reset(2, 5), SYNC),
     script("started again and again", _fill(1, 1, 3), REOPEN, _fill(1, 4, 8), REOPEN, REOPEN, save(vote(2)), REOPEN),
     script(
         "members come and go",
@@ -333,17 +353,17 @@ LOG_SCRIPTS: Final = (
         *(append([membership_entry(1, 5, 2, 3), *large(1, 6, 9)]), truncate(4), append([membership_entry(2, 5, 1)]), SYNC),
         *(_purge(1, 4), SYNC),
     ),
-    script("a segment used again", *_TWO_PURGED, _fill(1, 18, 26), SYNC, _blank(27, 28), SYNC),
+    script("a segment used again", *_TWO_PURGED, _fill(1, 18, 26), SYNC, _blank(1, 27, 28), SYNC),
     script(
         "a segment used again, batches before a sync",
         *(*_TWO_PURGED, _fill(1, 18, 21), SYNC),
-        *(*(_blank(at, at + 1) for at in range(22, 28, 2)), SYNC),
+        *(*_pairs(1, 22, 27), SYNC),
     ),
     script(
         "a segment used again, cut in a batch",
         *(*_TWO_PURGED, _fill(1, 18, 25), SYNC),
-        *(truncate(23), _blank(24, 25, term=2), SYNC),
-        *(_blank(26, 27, term=2), SYNC),
+        *(truncate(23), _blank(2, 24, 25), SYNC),
+        *(_blank(2, 26, 27), SYNC),
     ),
     script(
         "a segment used again, cut in a batch, then a start",
@@ -352,7 +372,11 @@ LOG_SCRIPTS: Final = (
     ),
     script(
         "segments used again and again",
-        *(_fill(1, 1, 17), *(op for at in range(18, 42, 6) for op in (_purge(1, at - 3), _fill(1, at, at + 5), SYNC))),
+        _fill(1, 1, 17),
+        *_purge_and_refill(18),
+        *_purge_and_refill(24),
+        *_purge_and_refill(30),
+        *_purge_and_refill(36),
     ),
     script(
         "a segment used again, a start, and used again",
@@ -368,15 +392,15 @@ LOG_SCRIPTS: Final = (
     ),
     script(
         "a segment used again that holds what looks like later entries",
-        *(append([_forger(9)]), _fill(1, 2, 7), SYNC),
+        *(append([_forger()]), _fill(1, 2, 7), SYNC),
         *(_purge(1, 4), append([entry(1, 8, bytes(900))]), SYNC),
         *(append([entry(1, 9, bytes(_TO_SECTOR)), *blanks(10, 16)]), SYNC),
-        *(_blank(17, 18), SYNC),
+        *(_blank(1, 17, 18), SYNC),
     ),
-    script("segments used again after a reset", *_RESET, _fill(2, 31, 44), SYNC, _blank(45, 46, 2), SYNC),
+    script("segments used again after a reset", *_RESET, _fill(2, 31, 44), SYNC, _blank(2, 45, 46), SYNC),
     script(
         "segments used again after a reset, batches before a sync",
-        *(*_RESET, _fill(2, 31, 33), *(_blank(at, at + 1, 2) for at in range(34, 40, 2)), SYNC),
+        *(*_RESET, _fill(2, 31, 33), *_pairs(2, 34, 39), SYNC),
     ),
     script(
         "segments used again after a reset, starts between",
@@ -388,7 +412,7 @@ LOG_SCRIPTS: Final = (
         "segments used again after resets among entries that come again",
         *(_fill(1, 1, 17), SYNC),
         *(_reset(2, 12), _fill(2, 13, 24), SYNC),
-        *(_reset(3, 16), _fill(3, 17, 24), truncate(20), _blank(21, 22, term=4), SYNC),
+        *(_reset(3, 16), _fill(3, 17, 24), truncate(20), _blank(4, 21, 22), SYNC),
     ),
     script(
         "segments used again after a reset and before a purge",
@@ -397,9 +421,9 @@ LOG_SCRIPTS: Final = (
     ),
     script(
         "a segment used again after a reset that holds what looks like later entries",
-        *(append([_forger(9)]), SYNC),
+        *(append([_forger()]), SYNC),
         *(_reset(1, 8), append([entry(1, 9, bytes(_TO_SECTOR)), *blanks(10, 16)]), SYNC),
-        *(_blank(17, 18), SYNC),
+        *(_blank(1, 17, 18), SYNC),
     ),
     *(mixed_script(seed) for seed in range(1, 9)),
 )

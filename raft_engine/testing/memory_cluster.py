@@ -92,7 +92,8 @@ class MemoryCluster:
         return machine
 
     def _announce(self) -> None:
-        for _ in range(2):  # the versions, then the programs
+        """Write the entries with which the members announce their versions of the class, as far as they are due."""
+        for _ in range(2):  # the first pass writes the versions, which may make the programs due
             for node, machine in self.nodes.items():
                 for data in due_entries(machine.raft_state, node, self.nodes, has_snapshot=False):
                     self.write(data)
@@ -150,7 +151,7 @@ class MemoryClient:
         self._machine = machine
 
     def lease_time(self) -> float:
-        """Return the time in seconds by which the holder of a lock counts."""
+        """Return the clock, in seconds, by which the holder of a lock measures its lease."""
         return self._cluster.clock.now_ms / 1000
 
     def _run(self, work: Callable[[Replicated], Any]) -> Any:
@@ -161,8 +162,10 @@ class MemoryClient:
         return self.style.run(run())
 
     def _finish(self, request: Request, outcome: Any) -> Any:
-        """Return a result in the form that a member gets, or in the form that a client gets if this
-        object is a client.
+        """Return the result of a call as the caller gets it.
+
+        The calling object is either a separate client, which gets an encoded reply as from `connect`,
+        or the member itself, which gets the outcome directly.
         """
         if self._machine is not self._cluster.nodes[self._node]:
             return request.finish(reply_to_command(outcome))

@@ -8,7 +8,7 @@ import gc
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raft_engine.errors import Damaged, Rejected
 from raft_engine.recipes.calls import Command, Failure, NotYetSupported, UnknownCall
@@ -28,6 +28,25 @@ RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
 
 Make = Callable[[], Replicated]
+
+
+class _RecordedCommand(NamedTuple):
+    """A command that was carried out, as text for a message and as its encoded call."""
+
+    text: str
+    data: bytes
+
+
+class _Step(NamedTuple):
+    """What a process had after it replayed one command.
+
+    Attributes:
+        history: The last commands, including this one.
+        digests: A comparable form of the command's result and of each attribute, by name.
+    """
+
+    history: list[str]
+    digests: dict[str, object]
 
 
 def in_memory(make: Callable[[], Machine], clock: Clock | None = None) -> Machine:
@@ -86,26 +105,31 @@ def check_replicated(
             test.compare(1, 2)
         test.restart(2, make, "node 2 restarts")
         test.compare(1, 2)
-    for (steps, one), (_, other) in with_two_hash_seeds(
-        functools.partial(_replayed, make, [test.commands for test in tests])
-    ):
-        for name in one | other:
-            if one.get(name) != other.get(name):
-                raise tests[0].failed(f"{name} differs between two processes; sort your sets, and avoid hash()", steps)
+    _check_in_two_processes(make, tests)
 
 
-def _replayed(make: Make, runs: list[list[tuple[str, bytes]]]) -> list[tuple[list[str], dict[str, object]]]:
-    """Return, for each command of `runs`, the last steps and what another process must agree on."""
-    found = []
+def _check_in_two_processes(make: Make, tests: list[_Run]) -> None:
+    """Replay the commands of `tests` in two processes with different hash seeds, and compare each step."""
+    replay = functools.partial(_replay, make, [test.commands for test in tests])
+    for one, other in with_two_hash_seeds(replay):
+        for name in [*one.digests, *other.digests]:
+            if one.digests.get(name) != other.digests.get(name):
+                raise tests[0].failed(f"{name} differs between two processes; sort your sets, and avoid hash()", one.history)
+
+
+def _replay(make: Make, runs: list[list[_RecordedCommand]]) -> list[_Step]:
+    """Carry out the commands of each run on a new node, and return a step for each command."""
+    steps = []
     for commands in runs:
-        test = _Run({1: make}, None, "")
-        for step, data in commands:
-            test.history.append(step)
+        test = _Run({1: make}, examples=None, seed="")
+        for command in commands:
+            test.history.append(command.text)
             test.cluster.clock.advance(1)
-            result = test.cluster.call(1, data)[1]
-            values = test.cluster.nodes[1].raft_state.values() | {"the result": result}
-            found.append((test.history[-SHOWN_CALLS:], {name: _comparable(value) for name, value in values.items()}))
-    return found
+            results = test.cluster.call(1, command.data)
+            values = test.cluster.nodes[1].raft_state.values() | {"the result": results[1]}
+            digests = {name: _comparable(value) for name, value in values.items()}
+            steps.append(_Step(test.history[-SHOWN_CALLS:], digests))
+    return steps
 
 
 def check_upgrade(
@@ -138,21 +162,17 @@ def check_upgrade(
             The message says what differs, and names the last steps.
         TypeError: A class is refused, or a parameter needs `examples`.
     """
-    made_by(new)  # a restart would report this mistake as a fault of the class
+    made_by(new)  # raises the TypeError for a wrong argument now; a restart would turn it into an AssertionError
     for run in range(runs):
         test = _Run({1: old, 2: old, 3: old}, examples, f"{seed}/{run}")
         clients = [old()]
         test.work(clients, calls)
-        for make, what in ((new, "is upgraded"), (old, "is rolled back"), (new, "is upgraded again")):
-            if what == "is rolled back":
-                test.upgrade_examples(clients[0])
-            if what == "is upgraded again":
-                clients.append(new())
-            for node in (1, 2, 3):
-                test.restart(node, make, f"node {node} {what}", replays=node == 1)
-                test.work(clients, calls)
-            test.compare(1, 2, 3)
-        with contextlib.suppress(Damaged):
+        test.roll_out(new, "is upgraded", clients, calls)
+        test.upgrade_examples(clients[0])  # needs node 1 to run the new version
+        test.roll_out(old, "is rolled back", clients, calls)
+        clients.append(new())
+        test.roll_out(new, "is upgraded again", clients, calls)
+        with contextlib.suppress(Damaged):  # the old version may refuse what new clients have written
             test.cluster.restart(3, old, test.cluster.snapshot(3))
             test.history.append("node 3 is rolled back after clients of the new version have called")
             test.work(clients, calls)
@@ -167,12 +187,23 @@ class _Run:
         self.cluster = MemoryCluster(makers)
         self.chance = random.Random(seed)  # noqa: S311
         self.history: list[str] = []
-        self.commands: list[tuple[str, bytes]] = []
-        """The text and data of each command that was carried out."""
+        """The calls and restarts so far, in words."""
+        self.commands: list[_RecordedCommand] = []
         self._examples = self._new_examples = examples or {}
 
+    def roll_out(self, make: Make, what: str, clients: list[Replicated], calls: int) -> None:
+        """Restart nodes 1, 2 and 3 with the version `make`, with calls after each restart. Then compare them."""
+        for node in (1, 2, 3):
+            self.restart(node, make, f"node {node} {what}", replays=node == 1)
+            self.work(clients, calls)
+        self.compare(1, 2, 3)
+
     def upgrade_examples(self, old: Replicated) -> None:
-        """Read the examples as node 1 would read them from a snapshot of `old`, for clients of the new version."""
+        """Convert the examples to the types of the new version, for clients of that version.
+
+        Each value is written as `old` writes it to a snapshot, and read as node 1 reads it. A value that
+        cannot be converted in this way stays as it is.
+        """
         state = self.cluster.nodes[1].raft_state
 
         def upgraded(value: object) -> object:
@@ -187,36 +218,39 @@ class _Run:
         self._new_examples = {name: [*map(upgraded, values)] for name, values in self._examples.items()}
 
     def work(self, clients: list[Replicated], calls: int) -> None:
-        """Make random calls from any of `clients`. Calls of the first client must never be refused,
-        and the others may be.
-        """
+        """Make random calls from any of `clients`. The first has the old version, and a second has the new one."""
         for _ in range(calls):
             client = self.chance.choice(clients)
-            self.call(client, self.chance.choice([*self.cluster.nodes]), may_wait=client is not clients[0])
+            self.call(client, self.chance.choice([*self.cluster.nodes]), is_new_client=client is not clients[0])
 
-    def call(self, client: Replicated, node: int, *, may_wait: bool = False) -> None:
-        request = self._request(client, self._new_examples if may_wait else self._examples)
-        if request is None:
+    def call(self, client: Replicated, node: int, *, is_new_client: bool = False) -> None:
+        """Send one random command or query of `client` to `node`, and compare the nodes' results of a command."""
+        drawn = self._draw_call(client, self._new_examples if is_new_client else self._examples)
+        if drawn is None:
             return
+        request, text = drawn
+        is_command = isinstance(request.method, Command)
+        self.history.append(text if is_command else f"{text}, on one node")
         self.cluster.clock.advance(1)
         try:
-            if not isinstance(request.method, Command):
-                self.history[-1] += ", on one node"
+            if not is_command:
                 self.cluster.nodes[node].raft_outcome(request.data, self.cluster.nodes)
                 return
             results = self.cluster.call(node, request.data)
-            self.commands.append((self.history[-1], request.data))
         except (NotYetSupported, Rejected, UnknownCall) as error:
-            programs = {machine.raft_program() for machine in self.cluster.nodes.values()}
-            is_mixed = programs != {client.raft_program()}
-            if not (may_wait and is_mixed and isinstance(error, NotYetSupported)):
-                raise self.failed(f"the call is refused: {error}") from error
-            self.history.pop()
-            return
+            if is_new_client and isinstance(error, NotYetSupported) and self._runs_another_version(client):
+                self.history.pop()  # this refusal is correct, and has changed nothing
+                return
+            raise self.failed(f"the call is refused: {error}") from error
+        self.commands.append(_RecordedCommand(text, request.data))
         self._compare_results(request, node, results)
 
+    def _runs_another_version(self, client: Replicated) -> bool:
+        """Return whether some node has another version of the class than `client`."""
+        return any(machine.raft_program() != client.raft_program() for machine in self.cluster.nodes.values())
+
     def _compare_results(self, request: Request, node: int, results: Mapping[int, object]) -> None:
-        """Check that all members with the program of `node` had the same result."""
+        """Check that all members with the same version of the class as `node` had the same result."""
         own = self.cluster.nodes[node].raft_program()
         same = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == own]
         for other in same:
@@ -225,8 +259,10 @@ class _Run:
                 two = _shown(request, results[other])
                 raise self.failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
 
-    def _request(self, client: Replicated, examples: Mapping[str, Sequence[Any]]) -> Request | None:
-        """Draw a call. Return None if the caller's own code refuses the arguments."""
+    def _draw_call(self, client: Replicated, examples: Mapping[str, Sequence[Any]]) -> tuple[Request, str] | None:
+        """Draw a call, and return its request and its text. Return None if the class has no methods,
+        or if the caller's own code refuses the arguments.
+        """
         methods = [*client.raft_state.commands.values(), *client.raft_state.queries.values()]
         own = [method for method in methods if not method.is_built_in]
         methods = sorted(own or methods, key=lambda method: method.name)
@@ -249,10 +285,10 @@ class _Run:
         except Rejected:
             return None
         written = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
-        self.history.append(f"{method.name}({written})")
-        return request
+        return request, f"{method.name}({written})"
 
     def restart(self, node: int, make: Make, what: str, *, replays: bool = False) -> None:
+        """Restart a node with the class `make`, from a fresh snapshot or, with `replays`, from the log alone."""
         self.history.append(f"{what}, and {'replays the log' if replays else 'restores a snapshot'}")
         snapshot: Snapshot | None = None
         with self._failing("the snapshot fails"):
@@ -260,12 +296,13 @@ class _Run:
         with self._failing("the node does not start"):
             try:
                 self.cluster.restart(node, make, snapshot)
-            except MissingAttribute:  # the procedure for such a deploy includes a snapshot
+            except MissingAttribute:  # this version cannot replay the log, so its deploy needs a snapshot
                 self.cluster.restart(node, make, self.cluster.snapshot(node))
         _reorder_sets(self.cluster.nodes[node].raft_state.values().values())
 
     @contextlib.contextmanager
     def _failing(self, what: str) -> Iterator[None]:
+        """Turn any exception of the block into a failure of the check."""
         try:
             yield
         except Exception as error:
@@ -283,6 +320,7 @@ class _Run:
                     )
 
     def failed(self, problem: str, history: Sequence[str] = ()) -> AssertionError:
+        """Return the error to raise, with the last steps of `history` (by default, of this run)."""
         steps = "".join(f"\n  {step}" for step in (history or self.history)[-SHOWN_CALLS:])
         return AssertionError(f"{self.cluster.nodes[1].raft_state.owner}: {problem}\nthe last steps:{steps}")
 
@@ -311,6 +349,9 @@ def _reorder_sets(values: Any) -> None:
 
 
 def _comparable(value: object) -> object:
-    if isinstance(value, Failure | Reply):
-        return type(value.error).__name__ if isinstance(value, Failure) else value.value
+    """Return a form of `value` that can be compared with `==`, also between processes."""
+    if isinstance(value, Failure):
+        return type(value.error).__name__
+    if isinstance(value, Reply):
+        return value.value
     return Frozen(value).digest()

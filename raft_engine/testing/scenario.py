@@ -12,9 +12,10 @@ A file is a sequence of steps. A step has one or more command lines, the line `-
 output up to the next empty line. Comments begin with `#`.
 
     python -m raft_engine.testing.scenario FILES            compare
-    python -m raft_engine.testing.scenario --rewrite FILES  record the output; commit the difference
-    if you can explain it
+    python -m raft_engine.testing.scenario --rewrite FILES  record the output
     python -m raft_engine.testing.scenario --words          list the commands
+
+Commit a rewritten file only if you can explain its difference.
 
 Source: CockroachDB datadriven, etcd `rafttest`.
 """
@@ -37,7 +38,13 @@ NOTHING = "ok"
 
 @dataclass(frozen=True)
 class Step:
-    """Comment lines, or commands with their output. Each command has its line number, from 1."""
+    """A part of a scenario file: either `prose`, or commands with their output.
+
+    Attributes:
+        prose: Comment lines and empty lines.
+        commands: Each command with its line number, from 1.
+        happened: The output that the file expects.
+    """
 
     prose: tuple[str, ...] = ()
     commands: tuple[tuple[int, str], ...] = ()
@@ -55,12 +62,14 @@ def parse(text: str) -> list[Step]:
     position = 0
 
     def take_while(holds: Callable[[str], object]) -> tuple[str, ...]:
+        """Consume the next lines for which `holds` is true, and return them."""
         nonlocal position
         taken = tuple(takewhile(holds, lines[position:]))
         position += len(taken)
         return taken
 
-    while (begin := position) < len(lines):
+    while position < len(lines):
+        begin = position
         if prose := take_while(_is_prose):
             steps.append(Step(prose=prose))
             continue
@@ -68,7 +77,8 @@ def parse(text: str) -> list[Step]:
         if position == len(lines) or lines[position] != LINE:
             raise ScenarioError(f"line {begin + 1}: {lines[begin]!r} is not followed by {LINE}")
         commands = tuple((at, line) for at, line in enumerate(typed, begin + 1) if not line.startswith("#"))
-        steps.append(Step(commands=commands, happened=take_while(str.strip)[1:]))
+        _separator, *output = take_while(lambda line: line.strip())
+        steps.append(Step(commands=commands, happened=tuple(output)))
     return steps
 
 
@@ -130,14 +140,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
             if options.rewrite:
                 path.write_text(replay(path.read_text(encoding="utf-8")), encoding="utf-8")
                 continue
-            found = difference(path)
+            complaint = difference(path)
         except OSError as error:
-            found = f"{path}: {error.strerror}"
+            complaint = f"{path}: {error.strerror}"
         except (ScenarioError, AssertionError, UnicodeDecodeError) as error:
-            found = f"{path}: {error}"
-        if found:
+            complaint = f"{path}: {error}"
+        if complaint:
             failed = True
-            print(found)  # noqa: T201 (this is a command)
+            print(complaint)  # noqa: T201 (this is a command)
     return 1 if failed else 0
 
 

@@ -87,8 +87,12 @@ def build(index: int, *chunks: bytes, term: int = 1) -> SnapshotCall:
 
 
 def receive(index: int, *chunks: bytes, piece: int = 700, part: float = 1.0, adopts: bool = True) -> SnapshotCall:
-    """Receive a leader's snapshot in pieces, or only a part of that snapshot. The snapshot takes
-    effect when it is adopted.
+    """Receive a leader's snapshot that ends with entry `index`.
+
+    Args:
+        piece: The number of bytes that arrive at a time.
+        part: The share of the snapshot that arrives at all.
+        adopts: Whether a complete snapshot is then adopted. Only then does it take effect.
     """
     made = SnapshotView(log_id(2, index), stored(2, 2, 4, 5), chunks)
     meta, data = shipped(made)
@@ -142,6 +146,7 @@ def shipped(view: SnapshotView) -> tuple[SnapshotMeta, bytes]:
 
 
 def _newer(made: SnapshotView, before: SnapshotView) -> Sequence[SnapshotView]:
+    """Return the stages of a call that stores `made`. It replaces `before`, unless that is newer."""
     assert made.last_log_id is not None
     if before.last_log_id is not None and before.last_log_id > made.last_log_id:
         return [before]

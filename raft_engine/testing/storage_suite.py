@@ -1,6 +1,7 @@
 """Tests whether a `LogStorage`, `SnapshotStorage` or `StateMachine` of your own keeps its contract.
 
-A case is a function that gets a function to open one store, and asserts.
+A case is a function that checks one rule of the contract with `assert`. Its argument is a function
+that opens the store.
 A store in a file is opened again in some cases and must then hold the same data. For a store in
 memory, return the same object each time.
 To run all cases at once:

@@ -91,6 +91,7 @@ class Actor:
     me: PeerId
     durable: DiskImage = field(default_factory=DiskImage)
     view: DiskImage = field(default_factory=DiskImage)
+    """The log as the core sees it: `durable`, and the writes in `writing`."""
     engine: Engine | None = None
     machine: Machine = field(default_factory=Machine)
     snapshot: tuple[SnapshotMeta, Machine] | None = None
@@ -102,9 +103,11 @@ class Actor:
     received: tuple[str, int] = ("", 0)
     """The snapshot that is being received, with the number of bytes so far."""
     writing: deque[LogCommand] = field(default_factory=deque)
+    """The writes that are not flushed yet."""
     work: deque[Callable[[], None]] = field(default_factory=deque)
     """The pending work of the state machine."""
     committed: int = 0
+    """The last commit index that was printed."""
 
     @property
     def number(self) -> NodeId:
@@ -137,7 +140,7 @@ class Cluster:
         self.safety = Safety()
         self._snapshots: dict[str, tuple[SnapshotMeta, Machine]] = {}
         self._incarnations = 0
-        self._dial = False
+        self._have_peers_changed = False
 
     # -- nodes -------------------------------------------------------------------------------------
 
@@ -162,10 +165,12 @@ class Cluster:
         nodes from 4 on have the longest.
         """
         actor.view = actor.durable.copy()
-        actor.machine = copy(actor.snapshot[1]) if actor.snapshot is not None else Machine()
-        restored = restored_from(actor.durable, actor.machine, actor.snapshot[0] if actor.snapshot else None)
-        share = min(actor.number - 1, 3) / 3.01
-        actor.engine = Engine(self.config, actor.me, restored, lambda: share, self.time(actor))
+        meta, machine = actor.snapshot or (None, Machine())
+        actor.machine = copy(machine)
+        restored = restored_from(actor.durable, actor.machine, meta)
+        # The engine gets this constant in place of a random number below 1, which fixes its election timeout.
+        timeout_share = min(actor.number - 1, 3) / 3.01
+        actor.engine = Engine(self.config, actor.me, restored, lambda: timeout_share, self.time(actor))
         actor.committed = actor.engine.state.committed
         self._carry_out(actor, actor.engine.start(self.time(actor)))
         self.connect_all()
@@ -202,7 +207,7 @@ class Cluster:
                     self.feed(one, PeerConnected(peer))
 
     def linked(self, one: int, other: int) -> bool:
-        return not {(one, other), (other, one)} & self.cut
+        return (one, other) not in self.cut and (other, one) not in self.cut
 
     def running(self) -> list[Actor]:
         return [actor for actor in self.actors.values() if actor.engine is not None]
@@ -225,8 +230,8 @@ class Cluster:
         self.safety.check(actor.engine.state)
         if not actor.slow_disk:
             self.flush(actor)
-        if self._dial:
-            self._dial = False
+        if self._have_peers_changed:
+            self._have_peers_changed = False
             self.connect_all()
 
     def flush(self, actor: Actor, count: int | None = None) -> bool:
@@ -262,7 +267,7 @@ class Cluster:
             if not self.flights:
                 return
             for flight in list(self.flights):
-                if flight in self.flights:
+                if flight in self.flights:  # an earlier delivery may have removed it
                     self.deliver(flight)
         raise AssertionError(f"messages are still in flight after {ROUNDS_MAX} rounds")
 
@@ -275,7 +280,7 @@ class Cluster:
         number = actor.number
         for command in commands:
             if isinstance(command, LogCommand):
-                self.say(f"  {number} {_writes(command)}" + (" (not durable yet)" if actor.slow_disk else ""))
+                self.say(f"  {number} {_describe_write(command)}" + (" (not durable yet)" if actor.slow_disk else ""))
                 actor.view.do(command)
                 actor.writing.append(command)
             elif isinstance(command, SendMessage):
@@ -294,7 +299,7 @@ class Cluster:
                 for ticket, log_id, result in command.writes:
                     self.say(f"  {number} answers {self._tickets[ticket]}: {describe_outcome(WriteOutcome(log_id, result))}")
             elif isinstance(command, SetPeers):
-                self._dial = True
+                self._have_peers_changed = True
             else:
                 actor.work.append(partial(self._work_on, actor, command))
         if actor.engine is not None and actor.engine.state.committed > actor.committed:
@@ -305,10 +310,15 @@ class Cluster:
 
     def _replicate(self, actor: Actor, command: ReplicateEntries) -> None:
         entries = tuple(actor.view.read(command.prev.index, command.upto))
-        vote = command.vote
-        session = command.session
-        check = command.check
-        request = AppendRequest(vote, session, check, command.round, command.prev, command.committed, entries)
+        request = AppendRequest(
+            vote=command.vote,
+            session=command.session,
+            check=command.check,
+            round=command.round,
+            prev=command.prev,
+            committed=command.committed,
+            entries=entries,
+        )
         self.flights.append(Flight(actor.me, command.target, request))
 
     def _work_on(self, actor: Actor, command: Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapshot) -> None:
@@ -336,7 +346,8 @@ class Cluster:
         """
         chunk = command.chunk
         meta = command.chunk.meta
-        have = actor.received[1] if actor.received[0] == meta.snapshot_id else 0
+        received_id, received_bytes = actor.received
+        have = received_bytes if received_id == meta.snapshot_id else 0
         if chunk.offset <= have:
             have = max(have, chunk.offset + len(chunk.data))
         actor.received = (meta.snapshot_id, have)
@@ -381,6 +392,7 @@ def short(log_id: LogId) -> str:
 
 
 def span(after: int, upto: int) -> str:
+    """Return the indexes `after + 1` … `upto` as `[]`, `[4]` or `[4..7]`."""
     if upto <= after:
         return "[]"
     return f"[{after + 1}]" if upto == after + 1 else f"[{after + 1}..{upto}]"
@@ -444,14 +456,14 @@ def describe_hard_state(hard_state: HardState) -> str:
     return f"{hard_state.vote}{recovery}"
 
 
-def _writes(command: LogCommand) -> str:
+def _describe_write(command: LogCommand) -> str:
     if isinstance(command, SaveHardState):
         return f"saves {describe_hard_state(command.hard_state)}"
     if isinstance(command, AppendEntries):
         terms = sorted({entry.term for entry in command.entries})
-        found = [decode_membership(entry.data) for entry in command.entries if entry.kind == EntryKind.MEMBERSHIP]
+        memberships = [decode_membership(entry.data) for entry in command.entries if entry.kind == EntryKind.MEMBERSHIP]
         first = command.entries[0].index
-        members = "".join(f" {membership}" for membership in found)
+        members = "".join(f" {membership}" for membership in memberships)
         return f"appends {span(first - 1, first + len(command.entries) - 1)} of T{',T'.join(map(str, terms))}{members}"
     if isinstance(command, TruncateLog):
         return f"drops what follows {command.after}"

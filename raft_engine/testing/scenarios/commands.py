@@ -70,7 +70,13 @@ class Line:
 
 
 def _read(words: Words, *, flags: Iterable[str] = (), options: Iterable[str] = (), plain: int | None = None) -> Line:
-    """Sort the arguments of a command. Refuse unknown ones."""
+    """Split the arguments of a command into plain words, flags and options. Refuse unknown ones.
+
+    Args:
+        flags: The flags that the command accepts.
+        options: The names of the options that it accepts.
+        plain: The greatest number of plain words, or None for any number.
+    """
     given = dict(word.split("=", 1) for word in words if "=" in word)
     for name in given:
         if name not in options:
@@ -105,7 +111,7 @@ def nodes(cluster: Cluster, words: Words) -> None:
     settings = {name: msgspec.json.decode(value) for name, value in line.options.items() if name != "blank"}
     cluster.config = config_from_mapping(msgspec.structs.asdict(cluster.config) | settings)
     cluster.create(int(line.plain[0]), int(line.number("blank", 0)))
-    if not line.flags:
+    if "stopped" not in line.flags:
         for actor in cluster.actors.values():
             cluster.start(actor)
 
@@ -222,7 +228,7 @@ def again(cluster: Cluster, words: Words) -> None:
 
 def drop(cluster: Cluster, words: Words) -> None:
     """drop [1->2] [Kind] [count=K] [last]: lose the selected messages in flight."""
-    # without arguments, empty the links
+    # A bare `drop` loses all messages, so it is no error if there are none.
     if not (words or cluster.flights):
         return
     for flight in _flights(cluster, words):
@@ -231,31 +237,33 @@ def drop(cluster: Cluster, words: Words) -> None:
 
 
 def _flights(cluster: Cluster, words: Words) -> list[Flight]:
-    """Return the selected messages: on these links, of these kinds (a message's first word), and
-    the first or last of them.
+    """Return the messages in flight that `words` select.
+
+    `1->2`, `1->` and `->2` select links, and any other plain word selects a kind of message. Of the
+    matching messages, `count=K` keeps the first K, or with `last` the last K.
     """
     line = _read(words, flags=["last"], options=["count"])
     links = [tuple(word.split("->")) for word in line.plain if "->" in word]
     kinds = {word for word in line.plain if "->" not in word}
     for word in (name for link in links for name in link if name):
-        _actor(cluster, word)
+        _actor(cluster, word)  # raises for an unknown node
     for kind in kinds:
         if kind not in KINDS:
             raise ScenarioError(f"{kind!r} is no kind of message{nearest(kind, list(KINDS))}")
 
-    def meant(flight: Flight) -> bool:
+    def is_selected(flight: Flight) -> bool:
         sender = str(flight.sender.node_id)
         target = str(flight.target.node_id)
         on_link = not links or any(one in {"", sender} and other in {"", target} for one, other in links)
         return on_link and (not kinds or describe(flight.message)[0] in kinds)
 
-    found = [flight for flight in cluster.flights if meant(flight)]
-    if not found:
+    selected = [flight for flight in cluster.flights if is_selected(flight)]
+    if not selected:
         there = "; ".join(map(str, cluster.flights)) or "nothing"
         raise ScenarioError(f"no message in flight matches; in flight: {there}")
     if "last" in line.flags:
-        return found[len(found) - int(line.number("count", 1)) :]
-    return found[: int(line.number("count", len(found)))]
+        return selected[len(selected) - int(line.number("count", 1)) :]
+    return selected[: int(line.number("count", len(selected)))]
 
 
 def flush(cluster: Cluster, words: Words) -> None:
@@ -346,9 +354,10 @@ def wipe(cluster: Cluster, words: Words) -> None:
         del actor.durable.entries[int(line.options["keep"]) :]
         actor.snapshot = None
         return
-    if not line.flags and "until" not in line.options:
+    is_blank = "blank" in line.flags
+    if not is_blank and "until" not in line.options:
         raise ScenarioError("say what is left: until=INDEX, blank or keep=K")
-    cluster.actors[actor.number] = fresh = Actor(cluster.new_incarnation(actor.number) if line.flags else actor.me)
+    cluster.actors[actor.number] = fresh = Actor(cluster.new_incarnation(actor.number) if is_blank else actor.me)
     if "until" in line.options:
         index = int(line.options["until"])
         holder = next((other for other in cluster.running() if other.view.read(index - 1, index)), None)
@@ -372,7 +381,7 @@ def campaign(cluster: Cluster, words: Words) -> None:
     """campaign N [pre-vote] [wait=MS]: request an election."""
     line = _read(words, flags=["pre-vote"], options=["wait"], plain=1)
     ticket = cluster.ticket("elect")
-    _ask(cluster, line.plain[0], ElectRequested(ticket, bool(line.flags), line.number("wait", WAIT_MS)))
+    _ask(cluster, line.plain[0], ElectRequested(ticket, "pre-vote" in line.flags, line.number("wait", WAIT_MS)))
 
 
 def propose(cluster: Cluster, words: Words) -> None:
@@ -403,7 +412,7 @@ def write(cluster: Cluster, words: Words) -> None:
 def read(cluster: Cluster, words: Words) -> None:
     """read N [lease] [wait=MS]: send a linearizable read."""
     line = _read(words, flags=["lease"], options=["wait"], plain=1)
-    lease = bool(line.flags)
+    lease = "lease" in line.flags
     ticket = cluster.ticket("lease read" if lease else "read")
     _ask(cluster, line.plain[0], ReadsRequested([ticket], lease, line.number("wait", WAIT_MS)))
 
@@ -424,7 +433,7 @@ def purge(cluster: Cluster, words: Words) -> None:
     """purge N INDEX [strict]: request a purge of the log up to INDEX."""
     line = _read(words, flags=["strict"], plain=2)
     index = LogIndex(int(line.plain[1]))
-    _ask(cluster, line.plain[0], PurgeLogRequested(cluster.ticket("purge"), index, bool(line.flags), WAIT_MS))
+    _ask(cluster, line.plain[0], PurgeLogRequested(cluster.ticket("purge"), index, "strict" in line.flags, WAIT_MS))
 
 
 def transfer(cluster: Cluster, words: Words) -> None:
@@ -468,7 +477,7 @@ def learner(cluster: Cluster, words: Words) -> None:
     line = _read(words, flags=["nowait"])
     added = [_actor(cluster, word) for word in line.plain[1:]]
     add = {actor.me: address_of(actor.number) for actor in added}
-    blocking = not line.flags
+    blocking = "nowait" not in line.flags
     change = MembershipChangeRequested(cluster.ticket("learner"), WAIT_MS, add_learners=add, blocking=blocking)
     _ask(cluster, line.plain[0], change)
 
@@ -487,7 +496,7 @@ def voters(cluster: Cluster, words: Words) -> None:
     line = _read(words, flags=["retain"], options=["expect"])
     wanted = frozenset(NodeId(int(word)) for word in line.plain[1:])
     ticket = cluster.ticket("voters")
-    retain = bool(line.flags)
+    retain = "retain" in line.flags
     expect = _expect_members(cluster, line)
     _ask(cluster, line.plain[0], MembershipChangeRequested(ticket, WAIT_MS, wanted, retain, expect=expect))
 
@@ -564,10 +573,10 @@ def members(cluster: Cluster, words: Words) -> None:
         if actor.engine is None:
             continue
         metrics = actor.engine.metrics(cluster.time(actor))
-        now = metrics.membership
+        effective = metrics.membership
         committed = metrics.committed_membership
-        note = "" if now == committed else f", committed: {short(committed.log_id)} {committed.membership}"
-        cluster.say(f"{actor.number}: {short(now.log_id)} {now.membership}{note}")
+        note = "" if effective == committed else f", committed: {short(committed.log_id)} {committed.membership}"
+        cluster.say(f"{actor.number}: {short(effective.log_id)} {effective.membership}{note}")
 
 
 def log(cluster: Cluster, words: Words) -> None:
@@ -602,7 +611,7 @@ KINDS = (
 )
 """The first word of every message."""
 
-# Every public function above is a word of the language.
+# Every public function above is a command of the scenario language. The functions below are not.
 WORDS: dict[str, Callable[[Cluster, Words], None]] = {
     name: word
     for name, word in globals().items()
@@ -621,7 +630,8 @@ def _usage(word: Callable[[Cluster, Words], None]) -> tuple[str, str]:
 
 
 def perform(cluster: Cluster, line: str) -> list[str]:
-    """Run one command line. Return what happened.
+    """Run one command line, and return the lines that describe what happened. After the prefix
+    `quiet`, return no lines.
 
     Raises:
         ScenarioError: The line is invalid or cannot be done.
@@ -641,7 +651,7 @@ def perform(cluster: Cluster, line: str) -> list[str]:
         raise ScenarioError(f"{line!r}: {error!r}; usage: {_usage(WORDS[word])[0]}") from error
     if quiet:
         return []
-    sent = list(cluster.flights)
+    sent = list(cluster.flights)  # minus those that were in flight before; equal messages count separately
     for flight in before:
         if flight in sent:
             sent.remove(flight)

@@ -50,9 +50,11 @@ class DiskImage:
             self.purged = command.upto
 
     def read(self, after: int, upto: int) -> list[Entry]:
+        """Return the entries `after + 1` … `upto`, as far as they exist. `after` must not be before `purged`."""
         return self.entries[after - self.purged.index : upto - self.purged.index]
 
     def holds(self, log_id: LogId) -> bool:
+        """Return whether the log has this entry. A purged entry counts as held."""
         if log_id.index <= self.purged.index:
             return True
         found = self.read(log_id.index - 1, log_id.index)
@@ -77,8 +79,9 @@ class Machine:
 
 
 def restored_from(disk: DiskImage, machine: Machine, snapshot: SnapshotMeta | None) -> Restored:
-    """Return what a node finds when it starts. A crash may have come between adopting a snapshot
-    and resetting the log.
+    """Return what a node finds when it starts.
+
+    A crash may have come between adopting a snapshot and resetting the log. In that case, `disk` is reset here.
     """
     if snapshot is not None and not disk.holds(snapshot.last_log_id):
         disk.entries.clear()

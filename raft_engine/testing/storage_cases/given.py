@@ -77,10 +77,12 @@ def membership_entry(term: int, index: int, *voters: int) -> Entry:
 
 
 def stored(term: int, index: int, *voters: int) -> StoredMembership:
+    """Return the membership of `voters`, as stored by the entry with this term and index."""
     return StoredMembership(log_id(term, index), membership(*voters))
 
 
 def run(first_index: int, term: int) -> LogRun:
+    """Return a run: consecutive entries of one term, which begin at `first_index`."""
     return LogRun(LogIndex(first_index), Term(term), NodeId(1))
 
 
@@ -130,7 +132,7 @@ class Opened(Generic[Store]):
 
 
 def with_reopen(check: Callable[[Store, Callable[[], Store]], None]) -> Callable[[Callable[[], Store]], None]:
-    """Make a case as `on_new_store` does. The check also gets a function that closes the store and opens it again."""
+    """Turn a check into a case, as `on_new_store` does. The check also gets a function that reopens the store."""
 
     @wraps(check)
     def case(open_store: Callable[[], Store]) -> None:
@@ -142,7 +144,7 @@ def with_reopen(check: Callable[[Store, Callable[[], Store]], None]) -> Callable
 
 
 def on_new_store(check: Callable[[Store], None]) -> Callable[[Callable[[], Store]], None]:
-    """Make a case of a check that never reopens its store. The case opens the store, and closes it if the check passes."""
+    """Turn a check that never reopens its store into a case, which opens the store and closes it if the check passes."""
 
     @wraps(check)
     def case(open_store: Callable[[], Store]) -> None:
@@ -166,6 +168,7 @@ class Broken(Exception):
 
 
 def breaking(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the chunks, and then raise `Broken`."""
     yield from chunks
     raise Broken
 

@@ -1,4 +1,8 @@
-"""The cases for a `LogStorage`."""
+"""The cases for a `LogStorage`.
+
+`storage_cases/given` has the helpers. `blanks(first, last)` are entries without data, `log_id` and `entry`
+take a term and an index, and `stored` and `membership_entry` take a term, an index and the voters.
+"""
 
 from __future__ import annotations
 
@@ -255,6 +259,7 @@ def check_runs_name_every_leader_of_the_live_log(log: LogStorage, reopen: OpenLo
 
 @with_reopen
 def check_runs_follow_purge_and_truncation(log: LogStorage, reopen: OpenLog) -> None:
+    # Each row is: purge up to this index, truncate after this index, and expect these runs.
     shapes: list[tuple[int, int, tuple[LogRun, ...]]] = [
         (1, 9, (run(2, 1), run(4, 2), run(7, 5))),
         (3, 9, (run(4, 2), run(7, 5))),
@@ -341,7 +346,8 @@ def check_a_purged_log_is_the_same_after_reopening(log: LogStorage, reopen: Open
 # --- logs: truncating -----------------------------------------------------------------------------
 
 
-def _truncated(open_log: OpenLog, after: int, left: int) -> None:
+def _check_truncation(open_log: OpenLog, after: int, left: int) -> None:
+    """Truncate ten entries after the index `after`. Check that `left` remain, and that the log can go on."""
     log = open_log()
     write(log, blanks(1, 10))
     log.truncate(LogIndex(after))
@@ -358,23 +364,23 @@ def _truncated(open_log: OpenLog, after: int, left: int) -> None:
 
 
 def check_truncating_beyond_the_end_changes_nothing(open_log: OpenLog) -> None:
-    _truncated(open_log, after=11, left=10)
+    _check_truncation(open_log, after=11, left=10)
 
 
 def check_truncating_at_the_end_changes_nothing(open_log: OpenLog) -> None:
-    _truncated(open_log, after=10, left=10)
+    _check_truncation(open_log, after=10, left=10)
 
 
 def check_truncating_in_the_middle_keeps_what_is_before(open_log: OpenLog) -> None:
-    _truncated(open_log, after=5, left=5)
+    _check_truncation(open_log, after=5, left=5)
 
 
 def check_truncating_after_the_first_entry_keeps_it(open_log: OpenLog) -> None:
-    _truncated(open_log, after=1, left=1)
+    _check_truncation(open_log, after=1, left=1)
 
 
 def check_truncating_everything_leaves_an_empty_log(open_log: OpenLog) -> None:
-    _truncated(open_log, after=0, left=0)
+    _check_truncation(open_log, after=0, left=0)
 
 
 @with_reopen
@@ -520,32 +526,32 @@ def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) ->
     write(log, blanks(1, 10))
     stop = threading.Event()
     wrong = list[object]()
-    found = threading.Semaphore(0)
+    successful_reads = threading.Semaphore(0)
+    last_indexes = [10]  # the writer adds the log's last index after each append
 
     def keep_reading() -> None:
         chance = random.Random(1)  # noqa: S311 (as above)
         while not stop.is_set():
-            upto = ends[-1]
+            upto = last_indexes[-1]
             after = chance.randint(max(0, upto - 50), upto - 1)
             with suppress(StorageError):
                 entries = log.read(LogIndex(after), LogIndex(upto), 5000)
                 if entries != blanks(after + 1, after + len(entries)) or not entries:
                     wrong.append(entries)
-                found.release()
+                successful_reads.release()
 
-    ends = [10]
     readers = [threading.Thread(target=keep_reading) for _ in range(2)]
     for reader in readers:
         reader.start()
     for first in range(11, 600, 5):
         log.append(blanks(first, first + 4))
-        ends.append(first + 4)
-        if first % 3 == 0:
+        last_indexes.append(first + 4)
+        if first % 3 == 0:  # every third batch
             log.sync()
-        if first % 50 == 1 and first > 60:
+        if first % 50 == 1 and first > 60:  # every tenth batch
             log.purge(log_id(1, first - 60))
     for _ in range(50):
-        assert found.acquire(timeout=60), "no read succeeds"
+        assert successful_reads.acquire(timeout=60), "no read succeeds"
     stop.set()
     for reader in readers:
         reader.join()

@@ -106,8 +106,10 @@ def check_an_unknown_snapshot_is_refused(snapshots: SnapshotStorage) -> None:
 def _receives(
     open_snapshots: OpenSnapshots, pieces: Callable[[list[tuple[int, bytes]]], Iterable[tuple[int, bytes]]]
 ) -> None:
-    """Send a snapshot, with its pieces in the given order, to a store that had replaced that
-    snapshot. Check that the received snapshot is complete.
+    """Check that a snapshot is received completely when its pieces are sent as `pieces` rearranges them.
+
+    One store plays both sides. It builds the snapshot, then builds a newer one so that it no longer
+    has the first, and then receives the first.
     """
     snapshots = open_snapshots()
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
@@ -116,8 +118,8 @@ def _receives(
     complete = False
     for offset, data in pieces(shipped):
         is_last = offset + len(data) == meta.size_bytes
-        there, complete = snapshots.receive(meta, offset, data, done=is_last)
-        assert there <= meta.size_bytes
+        stored_bytes, complete = snapshots.receive(meta, offset, data, done=is_last)
+        assert stored_bytes <= meta.size_bytes
     assert complete
     snapshots.close()
 
@@ -131,10 +133,13 @@ def check_pieces_that_come_twice_are_skipped(open_snapshots: OpenSnapshots) -> N
 
 
 def check_pieces_that_overlap_are_joined(open_snapshots: OpenSnapshots) -> None:
-    _receives(
-        open_snapshots,
-        lambda pieces: [pieces[0], *((offset - 500, left[1][-500:] + data) for left, (offset, data) in pairwise(pieces))],
-    )
+    def overlapping(pieces: list[tuple[int, bytes]]) -> Iterable[tuple[int, bytes]]:
+        """Begin each piece after the first with the last 500 bytes of the previous piece."""
+        yield pieces[0]
+        for (_, previous), (offset, data) in pairwise(pieces):
+            yield offset - 500, previous[-500:] + data
+
+    _receives(open_snapshots, overlapping)
 
 
 @on_new_store
@@ -225,7 +230,7 @@ def check_a_snapshot_that_is_being_read_outlives_its_replacement(snapshots: Snap
 def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     expected = snapshots.read_chunk(meta, 0, meta.size_bytes)
-    snapshots.read_chunk(meta, 0, 1)
+    snapshots.read_chunk(meta, 0, 1)  # begin a transfer, so that the store keeps the snapshot when it is replaced
     shipped: list[bytes] = []
 
     def ship() -> None:
