@@ -83,6 +83,10 @@ def test_a_scenario_that_says_something_else_fails_with_the_difference(tmp_path:
     assert main([str(path)]) == 1
 
 
+def test_a_count_beyond_the_messages_in_flight_selects_all_of_them():
+    assert 2 == replay("nodes 3\n----\nok\n\nquiet campaign 1\ndrop last count=3\n----\n").count("lost 1->")
+
+
 def test_rewriting_records_what_happens(tmp_path: Path):
     path = tmp_path / "fresh.txt"
     path.write_text("# one node\nnodes 1\n----\n\nstatus\n----\n")

@@ -262,7 +262,7 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
         there = "; ".join(map(str, cluster.flights)) or "nothing"
         raise ScenarioError(f"no message in flight matches; in flight: {there}")
     if "last" in line.flags:
-        return selected[len(selected) - int(line.number("count", 1)) :]
+        return selected[max(0, len(selected) - int(line.number("count", 1))) :]
     return selected[: int(line.number("count", len(selected)))]
 
 
