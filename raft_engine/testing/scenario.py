@@ -1,5 +1,4 @@
-"""Runs scenarios: text files with commands to a small cluster and the expected messages between its
-nodes.
+"""Runs scenarios: text files with commands to a small cluster and the expected messages between its nodes.
 
     # A comment explains what the scenario shows.
 

@@ -71,6 +71,12 @@ def test_the_page_names_every_word():
     assert re.findall(r"`(\w+)`", named) == list(WORDS)
 
 
+def test_the_help_describes_the_command_in_a_whole_sentence(capsys):
+    with pytest.raises(SystemExit):
+        main(["--help"])
+    assert re.search(r"Runs scenarios[^.]*\.\S*\n\n", capsys.readouterr().out)
+
+
 def test_the_command_explains_every_word(capsys):
     assert main(["--words"]) == 0
     assert re.findall(r"^(\w+).*\n    \S", capsys.readouterr().out, re.MULTILINE) == list(WORDS)
