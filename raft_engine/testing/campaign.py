@@ -119,12 +119,14 @@ def report(total: Tally) -> str:
     return "\n".join(lines)
 
 
-def missing(total: Tally, hours: float) -> list[str]:
-    """Return what a campaign had to cover but did not: kinds of faults, pairs of faults, and
-    virtual hours.
+def missing(total: Tally, hours: float, *, every_kind: bool = True) -> list[str]:
+    """Return what a campaign had to cover but did not: the virtual `hours` and, with `every_kind`, all
+    kinds and pairs of faults.
     """
-    complaints = [f"no {kind} happened" for kind in KINDS if not total.kinds[kind]]
-    complaints += [f"{one} and {other} did not occur together" for one, other in PAIRS if not total.pairs[one, other]]
+    complaints = []
+    if every_kind:
+        complaints += [f"no {kind} happened" for kind in KINDS if not total.kinds[kind]]
+        complaints += [f"{one} and {other} did not occur together" for one, other in PAIRS if not total.pairs[one, other]]
     if total.virtual_s < hours * 3600:
         complaints.append(f"{total.virtual_s / 3600:.2f} virtual cluster hours were simulated, not {hours:g}")
     return complaints

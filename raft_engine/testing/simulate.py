@@ -56,7 +56,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     setting = _setting(options)
     total = _campaign(setting, options)
     print(report(total))  # noqa: T201 (this is a command)
-    complaints = missing(total, options.virtual_hours) if options.every_kind and not total.failed else []
+    complaints = [] if total.failed else missing(total, options.virtual_hours, every_kind=options.every_kind)
     if options.twice and not total.failed:
         complaints += repeat(sorted(total.hashes)[: options.twice], setting, total)
     for complaint in complaints:

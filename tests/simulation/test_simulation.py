@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine.testing.campaign import Tally
 from raft_engine.testing.fault_profile import profile_of, simulate
 from raft_engine.testing.sim.faults import KINDS, PAIRS
 from raft_engine.testing.simulate import main
@@ -147,6 +148,13 @@ def test_a_campaign_says_what_was_not_met(capsys):
     assert "virtual cluster hours were simulated, not 1" in output.err
     assert f"of {len(PAIRS)} pairs" in output.out
     assert all(kind in output.out for kind in KINDS)
+
+
+def test_virtual_hours_are_required_without_every_kind(capsys, monkeypatch):
+    monkeypatch.setattr("raft_engine.testing.simulate.tally_of", lambda _seed, setting: Tally(1, setting.seconds))
+    assert 0 == main(["--seeds", "1..2", "--seconds", "1800", "--virtual-hours", "1"])
+    assert 1 == main(["--seeds", "1..1", "--seconds", "1800", "--virtual-hours", "1"])
+    assert "0.50 virtual cluster hours were simulated, not 1\n" == capsys.readouterr().err
 
 
 def test_clusters_have_three_to_seven_nodes():
