@@ -190,11 +190,14 @@ class ApplicationHost(Host):
         alarms = [_with_application_hint(alarm) for alarm in of_node]
         if self._handle is not None:
             alarms += differing_addresses(self._handle.metrics(), self.node.config.bootstrap or {})
-        if self.application and self._ahead_s() > AHEAD_S_MAX:
-            detail = f"now_ms of the replicated class is more than {AHEAD_S_MAX} s ahead of this node's clock"
-            hint = "correct the members' clocks; if the alarm stays, call raft_engine.reset_time(app) from any client"
-            alarms.append(Alarm("time_ahead", detail, hint, self.node.node_id))
-        return tuple(alarms)
+        return (*alarms, *self._time_alarms())
+
+    def _time_alarms(self) -> list[Alarm]:
+        if not self.application or self._ahead_s() <= AHEAD_S_MAX:
+            return []
+        detail = f"now_ms of the replicated class is more than {AHEAD_S_MAX} s ahead of this node's clock"
+        hint = "correct the members' clocks; if the alarm stays, call raft_engine.reset_time(app) from any client"
+        return [Alarm("time_ahead", detail, hint, self.node.node_id)]
 
     def _ahead_s(self) -> float:
         """Return how far the time of the replicated class is ahead of this node's clock."""

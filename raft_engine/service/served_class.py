@@ -84,7 +84,8 @@ class ServedHost(ApplicationHost):
         self.node.request_shutdown()
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
-        return of_node
+        """Keep the usual hints, and compare no addresses, because node.toml configures this node."""
+        return (*of_node, *self._time_alarms())
 
     def begin_closing(self) -> None:
         super().begin_closing()

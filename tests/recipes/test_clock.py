@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from types import SimpleNamespace
 
@@ -10,9 +11,13 @@ import pytest
 
 from raft_engine import NotYetSupported, Replicated, command, connect, reset_time
 from raft_engine.api.exactly_once import OPEN
+from raft_engine.node_config import load_node_config
 from raft_engine.recipes import announcing, member
 from raft_engine.recipes.clock import not_ahead
+from raft_engine.server.node import Node
+from raft_engine.service.served_class import ServedHost
 from raft_engine.testing.memory_cluster import MemoryCluster
+from tests.server.node_files import Files
 from tests.service.services import Services
 
 FUTURE_MS = 10**13
@@ -53,6 +58,20 @@ async def test_a_time_in_the_future_is_an_alarm_until_it_is_reset(started):
     assert (FUTURE_MS, ["time_ahead"]) == (await timed.now(), await alarms())
     await reset_time(timed)
     assert (True, []) == (await timed.now() < FUTURE_MS, await alarms())
+
+
+@pytest.mark.slow
+async def test_a_class_that_serve_runs_has_the_alarm_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    host = ServedHost(f"{__name__}:Timed")
+    node = await Node.open(load_node_config(Files(tmp_path, bootstrap=True).path(1)), host)
+    try:
+        await node.member.settled()
+        assert host.alarms(()) == ()
+        await host.handle.client_write(Timed.encode("now", {}, now_ms=FUTURE_MS), forward=True, timeout_s=120)
+        assert [alarm.code for alarm in host.alarms(())] == ["time_ahead"]
+    finally:
+        await node.close()
 
 
 @pytest.mark.parametrize("moved_ms", [-5000, 5000])
