@@ -110,7 +110,7 @@ _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, E
 """These exit codes say that nothing was changed."""
 _GUARD_EVERY_S: Final = 1.0
 """How often the rules are checked while a step waits for a person."""
-_MEANS: Final = frozenset({"driver", "drivers", "timeout_s", "has_timeout", "backup", "where", "discards"})
+_HOW_PARAMETERS: Final = frozenset({"driver", "drivers", "timeout_s", "has_timeout", "backup", "where", "discards"})
 """Parameters that say how a run is done, not what it is for."""
 
 
@@ -155,14 +155,19 @@ def _nothing(_run: Run) -> None:
 class Step(msgspec.Struct, frozen=True, kw_only=True):
     """One step of a runbook. The module's docstring has the rules for steps.
 
+    `name` identifies the step in the journal, and `title` is shown to people.
+
     Attributes:
+        precheck: Raises if the step cannot begin. It is called before the rules are checked.
+        verify: Raises unless the effect of `do` is observed.
         do: Does the step, and returns a summary for people.
         rules: What must hold immediately before `do`.
-        undo: None if there is nothing to undo.
+        undo: Rolls the step back. It is None if there is nothing to undo.
         undo_rules: What must hold immediately before `undo`.
         try_tools: Raises if the tools of the step do not work. It is called before the first change.
         nodes: The nodes that the step works on, besides the `node` of the runbook.
-        why_gone: Says if the node that `undo` would work on is gone; see `steps/node_outage.py`.
+        why_gone: Returns why the node that `undo` would work on no longer exists, or an empty string if it
+            exists. The undo of a node that is gone is skipped; see `steps/node_outage.py`.
         driver: The driver that the step uses on its node, if any.
         stops: Whether the step begins by stopping that node.
     """
@@ -187,7 +192,7 @@ class Runbook(abc.ABC):
 
     name: ClassVar[str]
     awaits: ClassVar[frozenset[str]] = frozenset()
-    """Rules that begin to hold soon after nodes were started: planning waits for them."""
+    """The ids of rules that fail for a short time after nodes were started. Planning waits until they hold."""
     replaces_cluster: ClassVar[bool] = False
     """Whether the run makes a new cluster in place of the context's. No node has to answer then. The run
     takes no lock, because the lock would be stored in the data that the run replaces."""
@@ -232,7 +237,7 @@ class Runbook(abc.ABC):
         return [self.goal]
 
     def _goal_of(self, params: msgspec.Struct) -> str:
-        wanted = {name: value for name, value in msgspec.structs.asdict(params).items() if name not in _MEANS}
+        wanted = {name: value for name, value in msgspec.structs.asdict(params).items() if name not in _HOW_PARAMETERS}
         encoded = msgspec.json.encode([self.name, msgspec.to_builtins(wanted, str_keys=True)], order="sorted")
         return hashlib.sha256(encoded).hexdigest()
 
@@ -310,7 +315,10 @@ class Runbook(abc.ABC):
 
 
 class Run:
-    """One run in this process. A run without a journal is only planned, and can only list its steps and rules."""
+    """One run of a runbook, as this process executes it. Steps get it as their argument.
+
+    A run without a journal is only planned, and can only list its steps and rules.
+    """
 
     def __init__(
         self,
@@ -341,6 +349,7 @@ class Run:
         self._title = "Check the driver"
         """What the run is doing. Before its first step, a run only tries its tools."""
         self._guarded: tuple[str, Rules | None] = ("", None)
+        """The step or undo in progress: how messages name it, and the rules that `guard` checks."""
         self.sources: Collection[int] = ()
         """The nodes whose data this process has accepted as the source of a rebuild."""
         state_type: type[State] = get_type_hints(type(runbook))["state"]
@@ -419,7 +428,7 @@ class Run:
         self.output.note(f"      {message}")
 
     def note_retry(self, obstacle: str) -> None:
-        """Note that a request is repeated. Where the steps share one line, the remark passes with its cause."""
+        """Record and show that a request is repeated. In brief output, the next status replaces the remark."""
         message = f"{obstacle}; trying again"
         self._record_note(message)
         self._show_in_passing(message, margin="      ")
@@ -433,7 +442,7 @@ class Run:
             self.write("note", step=self._step, message=message)
 
     def _show_in_passing(self, text: str, *, margin: str) -> None:
-        """Show text in the line that the steps share. If they share none, print it as a line that begins with `margin`."""
+        """Show text in the status line if the output is brief. Otherwise print a line that begins with `margin`."""
         if self._is_brief and not self.progress.undoing:
             self.output.status(f"{self._title}: {text}")
         else:
@@ -441,7 +450,7 @@ class Run:
 
     @property
     def _is_brief(self) -> bool:
-        """Whether the steps share one line of the terminal, so that the long plan of a rebuild stays in view."""
+        """Whether all steps are shown in one status line, so that the long plan of a rebuild stays in view."""
         return self.runbook.rebuilds and self._journal is not None and self.output.is_brief
 
     def _announce(self, title: str) -> None:
@@ -482,8 +491,9 @@ class Run:
         """Return a function that waits a moment, renews the lock, and returns whether there is time for another try.
 
         Args:
-            guarded: A person was asked to stop, wipe or overwrite something, and may do so at any
-                moment of the wait. The request is withdrawn if the rules of the step fail.
+            guarded: Check the rules of the step regularly during the wait. Use this after asking a person to
+                stop, wipe or overwrite something, which the person may do at any moment of the wait. If a
+                rule fails, the person is told not to do it.
 
         Raises:
             CtlError: The returned function raises `lock_lost` if the run has lost the lock, and the errors of
@@ -528,9 +538,9 @@ class Run:
         """
         observed = self._observe_progress(())
         settling = Settling(self.session, observed)
-        found = self.overridden(rules(self, observed))
+        findings = self.overridden(rules(self, observed))
         is_first_retry = True
-        while refusal(found, "") is not None:
+        while refusal(findings, "") is not None:
             if not is_first_retry:  # the first retry follows at once, as a node may only have been slow
                 if not settling.again(observed):
                     break
@@ -538,8 +548,8 @@ class Run:
                     self._lock.keep()
             is_first_retry = False
             observed = self._observe_progress(ALL_NODES)
-            found = self.overridden(rules(self, observed))
-        return found
+            findings = self.overridden(rules(self, observed))
+        return findings
 
     def _observe_progress(self, full_timeout_for: Container[int]) -> Observation:
         """Return a poll in which a member is up only if it has stored a fresh entry.
@@ -613,19 +623,22 @@ class Run:
 
     def _do(self, step: Step, title: str) -> None:
         self._lock.keep()
+        # The journal and then the lock record the step before it acts, so that a crash leaves no unrecorded change.
         self._step = step.name
         step.precheck(self)
         self._enter(step)
         self.write("step_begun", step=step.name)
         self._lock.keep()
+        # A repair counts as an attempt from its first step with an undo, which is its first change.
         if self.state.repairs and step.undo is not None and not self.state.is_attempt:
             self.state.is_attempt = True
             self.remember()
         # Printed after the lock is written, so that `status` is never behind the output.
         self._announce(title)
         self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
-        # Other drivers change the node without a request that raftctl could track.
-        self.session.changes.has_changed |= step.driver not in {"", "http"}
+        # The driver `http` sends requests, which the client tracks. Other drivers change the node unnoticed.
+        if step.driver not in {"", "http"}:
+            self.session.changes.has_changed = True
         summary = step.do(self)
         step.verify(self)
         self.write("step_done", step=step.name, facts=self._unsaved(), summary=summary)
@@ -634,6 +647,7 @@ class Run:
             self.output.note(f"      {summary}")
 
     def _failed(self, step: Step, cause: CtlError | KeyboardInterrupt) -> CtlError:
+        """Record the failure of a step, roll back unless the failure forbids that, and return how the run ended."""
         error = cause if isinstance(cause, CtlError) else CtlError("interrupted", "interrupted")
         signals.ignore_all()  # an undo must not be interrupted
         self.write("step_failed", step=step.name, code=error.code, message=error.message)
@@ -644,7 +658,10 @@ class Run:
     # -- rollback ----------------------------------------------------------------------------------
 
     def back(self, what: str, error: CtlError) -> CtlError:
-        """Undo the started steps in reverse order, and return how the run ended. The method must not be interrupted."""
+        """Undo the started steps in reverse order, and return how the run ended. The method must not be interrupted.
+
+        `error` is the cause of the rollback, and `what` introduces it in the message: "the step '…' failed".
+        """
         begun = [step for step in reversed(self.runbook.steps()) if step.name in self.progress.begun]
         undoable = [step for step in begun if step.undo is not None]
         if not undoable and error.exit_code is ExitCode.ATTENTION:
@@ -714,7 +731,10 @@ class Run:
         return failed
 
     def _are_independent(self, one: Step, other: Step) -> bool:
-        return self.runbook.node is None and bool(one.nodes and other.nodes) and {*one.nodes}.isdisjoint(other.nodes)
+        """Return whether two steps are known to work on different nodes."""
+        if self.runbook.node is not None or not one.nodes or not other.nodes:
+            return False
+        return set(one.nodes).isdisjoint(other.nodes)
 
     def _gone(self, steps: Sequence[Step]) -> dict[str, str]:
         """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
@@ -729,6 +749,7 @@ class Run:
         text = self._rollback_text(undone, gone)
         if error.code == "interrupted":
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
+        # The exit code of a refusal promises that nothing was changed, so it cannot be used after a change.
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
         if not undone and not gone and error.code != "aborted" and not is_late_refusal:
             return self.ended(error)
@@ -770,8 +791,9 @@ class Run:
     # -- the end -----------------------------------------------------------------------------------
 
     def how_to_continue(self, *, way_back: bool, when: str = "") -> Advice:
-        """Return the commands that continue the run, and what each command would do. `when` is a condition
-        that precedes them.
+        """Return the commands that continue the run, and what each command would do.
+
+        `way_back` says whether the run can still be undone. `when` is a condition that precedes the commands.
         """
         to = f"{when}, to" if when else "to"
         resume = Command("runs resume", self.run_id)
@@ -783,6 +805,7 @@ class Run:
         return Advice(forward, "to roll the run back", abort) if way_back else forward
 
     def needs_attention(self, error: CtlError, *, way_back: bool = True) -> CtlError:
+        """Record that the run has stopped for the operator, and return the error with the commands that continue it."""
         hint = error.hint or self.runbook.attention_hint(self, way_back=way_back)
         if Command("runs resume", self.run_id) not in hint.commands:
             hint = Advice(hint, self.how_to_continue(way_back=way_back))
@@ -790,6 +813,7 @@ class Run:
         return restated(error, "needs_attention", error.message, hint)
 
     def ended(self, error: CtlError) -> CtlError:
+        """Record in the journal that the run ends with `error`, and return that error."""
         self.write("run_ended", outcome=error.code, exit_code=int(error.exit_code), message=error.message)
         return error
 

@@ -230,6 +230,7 @@ class RunFile(msgspec.Struct, frozen=True):
     Attributes:
         broken_at: The first line that does not match the lines before it, or None.
         head: The digest of the last valid record.
+        whole_bytes: The length of all complete lines.
         torn_bytes: The length of an incomplete last line.
         began: The first record. It has only defaults if the journal has no such record.
     """
@@ -333,7 +334,7 @@ def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice 
     """Put an unfinished run first in the hint of an error, because the run's steps may have caused the error.
 
     Args:
-        runs: The unfinished runs of this machine, the latest first.
+        stopped: The advice for an unfinished run of another machine. It is used if no run of `runs` can be continued.
         stopped: What to say of a run that only the cluster knows of.
     """
     run = next((run for run in runs if run.next_commands), None)
@@ -351,7 +352,7 @@ def restated(error: CtlError, code: str, message: str, hint: Advice | None = Non
 
 
 def either(words: str, commands: Sequence[Command]) -> Advice:
-    """Return the commands that continue a run, introduced by `words`."""
+    """Return the advice to resume a run, introduced by `words`. A second command is offered as the rollback."""
     rollbacks = [Advice("or, to roll it back", command) for command in commands[1:]]
     return Advice(words, *commands[:1], *rollbacks)
 
@@ -487,16 +488,16 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
     run_id = run.run_id
     path = runs_path() / f"{run_id}.jsonl"
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    here = path.read_bytes() if path.exists() else b""
-    if here.startswith(data[: run.whole_bytes]):
+    local_journal = path.read_bytes() if path.exists() else b""
+    if local_journal.startswith(data[: run.whole_bytes]):
         return run_id
-    if not data.startswith(here):
+    if not data.startswith(local_journal):
         message = f"run {run_id} exists on this machine, and {source} is not a continuation of its journal"
         raise CtlError("config", message, hint=Advice("compare it with", Command("runs show", run_id)))
-    if not here:
+    if not local_journal:
         confirm(run)
     with exclusive(path):
-        if path.exists() and (path.read_bytes() != here or is_running(path)):
+        if path.exists() and (path.read_bytes() != local_journal or is_running(path)):
             raise CtlError("locked", f"another process on this machine is working on run {run_id}", hint="wait for it")
         replace_file(path, data)
     sync_directory(path.parent)

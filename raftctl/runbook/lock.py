@@ -62,7 +62,9 @@ _CLUSTER_UNWRITABLE: Final = frozenset(
 )
 """Errors after which nothing was written, and no other run could write either."""
 _TRIES: Final = 5
+"""How often a run tries to take the lock."""
 _RELEASES: Final = 3
+"""How often a run tries to release the lock."""
 _LONG_AGO: Final = dt.datetime.fromtimestamp(0, dt.UTC)
 
 
@@ -184,12 +186,14 @@ class ClusterLock:
         self._command = command
         self._since = now_text()
         self._token = secrets.token_hex(8)
+        """Tells the writes of this process from all others, also from those of an earlier process of the run."""
         self._revision: int | None = None
+        """The revision of the lock's key, or None while this run does not hold the lock."""
         self._renewed_at = 0.0
         self._finishes = finishes
         self._dead = dead
         self._stage: Stage | None = None
-        self._is_news = False
+        self._has_unwritten_progress = False
         self.is_taken = False
         """Whether `take` has returned. Without a quorum, the lock may not be held even after `take`."""
         self._unclear: CtlError | None = None
@@ -228,7 +232,7 @@ class ClusterLock:
         """
         for _ in range(_TRIES):
             held = self._read()
-            if held is not None and held.holder.token == self._token:
+            if held is not None and held.holder.token == self._token:  # an earlier write succeeded, but its reply was lost
                 self._revision = held.revision
                 return
             if self._finishes is not None:
@@ -292,7 +296,7 @@ class ClusterLock:
             raise
         self._revision = reply.revision
         self._renewed_at = begun
-        self._is_news = False
+        self._has_unwritten_progress = False
         return True
 
     def show(self, stage: Stage, *, can_wait: bool = False) -> None:
@@ -301,7 +305,10 @@ class ClusterLock:
         `take` or the next `keep` writes the progress. With `can_wait`, the progress waits for the next
         regular renewal.
         """
-        self._is_news = not can_wait and (self._is_news or stage != self._stage)
+        if can_wait:
+            self._has_unwritten_progress = False
+        elif stage != self._stage:
+            self._has_unwritten_progress = True
         self._stage = stage
 
     def keep(self) -> None:
@@ -311,7 +318,7 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if another run has taken the lock. The message names the new holder.
         """
-        if self._is_news or not self.is_held or time.monotonic() - self._renewed_at >= _RENEW_AFTER_S:
+        if self._has_unwritten_progress or not self.is_held or time.monotonic() - self._renewed_at >= _RENEW_AFTER_S:
             self.renew()
 
     def renew(self) -> None:
@@ -320,27 +327,32 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if the run has lost the lock.
         """
-        self._is_news = False
+        self._has_unwritten_progress = False
         try:
             # The lock is not held if there was no quorum when the run was resumed.
             is_renewed = self._put(self._revision) if self.is_held else self._take_over()
             if is_renewed:
                 return
+            # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
             held = self._read()
             if held is not None and held.holder.token == self._token:
                 self._revision = held.revision
-                self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9  # written at an unknown time: renew again soon
+                self._renew_soon()  # the key was written at an unknown time
                 if held.holder.stage != self._stage:  # an earlier write took effect late
                     self._put(held.revision)
                 return
         except CtlError as error:
             if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
                 raise
-            self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9  # try again in a moment
+            self._renew_soon()
             return
         hint = either("when that run has ended", _continuing(self._run_id))
         message = f"this run lost the cluster lock, which is held by {held or 'an unknown run'}"
         raise CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
+
+    def _renew_soon(self) -> None:
+        """Make the next renewal due after a tenth of the usual interval."""
+        self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9
 
     def _take_over(self) -> bool:
         """Take the lock for a resumed run; return False if another run has it."""
@@ -368,6 +380,7 @@ class ClusterLock:
         self._release(self._is_leftover)
 
     def _is_leftover(self, holder: Holder) -> bool:
+        """Return whether a process of this run on this machine wrote the lock, be it this process or a dead one."""
         return holder.run == self._run_id and holder.host == socket.gethostname()
 
     def _release(self, is_ours: Callable[[Holder], bool]) -> None:
@@ -421,8 +434,10 @@ def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
     if observed.is_etcd and not observed.quorum.reached:
         return None
     try:
-        if session.seen_lock[0] is not observed:
-            session.seen_lock = observed, read_lock(session.client, stale=not observed.quorum.reached)
-        return cast("HeldLock | None", session.seen_lock[1])
+        poll_of_cached_lock, lock = session.seen_lock
+        if poll_of_cached_lock is not observed:
+            lock = read_lock(session.client, stale=not observed.quorum.reached)
+            session.seen_lock = observed, lock
+        return cast("HeldLock | None", lock)
     except CtlError:
         return None  # rules report a cluster that cannot answer

@@ -21,7 +21,7 @@ from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import RunFile, find_run
 from raftctl.session import Session
 
-_PASSING_RULES: Final = TRANSIENT_RULES | {
+_TEMPORARY_RULES: Final = TRANSIENT_RULES | {
     "no-lock",
     "quorum-stays",
     "holders-without-target",
@@ -86,10 +86,10 @@ def _last_step(file: RunFile) -> Mapping[str, object]:
 
 
 def _may_pass_later(error: CtlError, last_step: Mapping[str, object]) -> bool:
-    """Return the field `retry`. After a rollback, the failure of the last step decides too."""
+    """Return the field `retry`. After a rollback, it also depends on why the last step failed."""
     was_rolled_back = error.code == "undone"
     if error.exit_code is ExitCode.REFUSED or (was_rolled_back and error.rule_ids):
-        return bool(error.rule_ids) and {*error.rule_ids} <= _PASSING_RULES
+        return bool(error.rule_ids) and {*error.rule_ids} <= _TEMPORARY_RULES
     if was_rolled_back and EXIT_CODES.get(str(last_step.get("code"))) in _LASTING:
         return False
     return error.exit_code not in _LASTING and error.code != "journal_damaged"

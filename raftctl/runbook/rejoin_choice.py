@@ -8,7 +8,9 @@ An unfinished run keeps its procedure, because its own steps change how the node
 longer empty, and a wiped node may be fenced like an older copy. The choice protects no data. Each procedure
 has its own rules, which refuse a node that has changed since the choice.
 
-An earlier run answers for the command only if the node can still read its whole log and all its data.
+If an earlier run has rebuilt the node, its result is accepted only if the node can still read its whole log and
+all its data. Otherwise the node is rebuilt again.
+
 Source: docs/rejoin.md.
 """
 
@@ -53,10 +55,10 @@ def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
     """Rebuild a node by the procedure that its state needs. `starter` is the driver for a process that is down."""
     node = params.node
     observed = _observe(session, node, starter)
-    keeping = Rejoin(replace(params, blank=False))
+    keeping_vote = Rejoin(replace(params, blank=False))
     blank = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
-    dead = runner.dead_runs(session, blank if params.blank else keeping)
-    goal, progress = _unfinished(session, observed, keeping.goals, not_taken_over(dead.files, dead.past))
+    dead = runner.dead_runs(session, blank if params.blank else keeping_vote)
+    goal, progress = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
 
     if _must_start_first(observed, params, starter, progress):
         first = _StartFirst(replace(params, driver=starter))
@@ -65,12 +67,13 @@ def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
         observed = first.start_process(session, observed.cluster)
 
     may_follow_earlier_run = bool(goal or dead.files or params.blank)
+    # A doubt about the earlier rebuild makes either runbook start anew.
     if may_follow_earlier_run and not progress.undoing:
-        keeping.doubt = blank.doubt = printable(_doubt(session, observed, params, progress))
+        keeping_vote.doubt = blank.doubt = printable(_doubt(session, observed, params, progress))
 
     was_blank = goal == blank.goal and not blank.doubt
     is_blank = params.blank or _needs_admission(observed, node, progress, was_blank=was_blank)
-    runner.start(session, blank if is_blank else keeping, dead._replace(observed=observed))
+    runner.start(session, blank if is_blank else keeping_vote, dead._replace(observed=observed))
 
 
 def _observe(session: Session, node: int, starter: str) -> Observation:
@@ -146,12 +149,17 @@ def _is_down(observed: Observation, node: int) -> bool:
 
 
 def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, was_blank: bool) -> bool:
-    """Return whether `RejoinBlank` applies. `progress` and `was_blank` describe the unfinished run, if there is one."""
+    """Return whether the node must be admitted with a new incarnation, which `RejoinBlank` does.
+
+    `progress` is that of the unfinished run, if there is one, and `was_blank` says whether that run is a
+    `RejoinBlank`. The procedure of that run is kept if the node does not answer, or if the node looks as it does
+    because of that run.
+    """
     status = observed.status(node)
     if status is None or (progress.undoing and was_blank):
         return was_blank
-    is_of_run = status.incarnation == progress.facts.get("incarnation") and not status.is_older_copy
-    if is_of_run and (was_blank or progress.undoing or status.recovering is not None):
+    has_incarnation_of_run = status.incarnation == progress.facts.get("incarnation") and not status.is_older_copy
+    if has_incarnation_of_run and (was_blank or progress.undoing or status.recovering is not None):
         return was_blank
     return has_lost_vote(observed, node)
 
@@ -180,7 +188,10 @@ class _StartFirst(Rejoin):
         )
 
     def _start_rules(self, observed: Observation, lock_holder: LockHolder | None) -> list[Finding]:
-        """Return the rules. They advise only on the other voters, so add advice if the quorum lacks just this node."""
+        """Return the rules for starting the node.
+
+        Their hints speak only of the other voters. If the quorum lacks just this node, the hint says how to get it back.
+        """
         node = self._target
         rules = rules_to_start(observed, node, lock_holder)
         missing = [voter for voter in observed.membership.voters if not observed.is_up(voter)]

@@ -3,6 +3,8 @@
 The journal exists before the lock is taken, so the holder of a lock always has a run. To resume a run, the
 completed steps are read from the journal, and the runbook carries out or rolls back the remaining steps.
 
+A *dead run* is an unfinished run whose journal is on this machine, and whose process is gone.
+
 A script may repeat its command whatever happened to the last attempt. So `start` first looks for
 an unfinished run with the same goal, and `decide` says what follows:
 
@@ -66,7 +68,7 @@ _TAKEN_OVER: Final = "taken_over"
 
 
 class _Ending(NamedTuple):
-    """How a run ends that another run has made needless: one of these outcomes, and a sentence about it."""
+    """The end of a run that another run has made needless: `_FINISHED_ELSEWHERE` or `_TAKEN_OVER`, and the reason."""
 
     outcome: str
     message: str
@@ -87,10 +89,13 @@ class Course(enum.Enum):
 def decide(
     runbook: Runbook, dead: Sequence[str], past: Sequence[PastRun], *, holds: bool, resumable: Collection[str]
 ) -> tuple[Course, str, str]:
-    """Return what a command does, the earlier run that causes this, and why if the command does nothing.
+    """Decide what a command does about earlier runs with its goal. The function is pure.
 
-    The function is pure. A new run also takes over a run that only the lock knows of, because the lock may
-    expire while the plan is made.
+    The result has three parts: the course; the id of the earlier run that causes it, or an empty string for
+    `START`; and for `NOTHING` a sentence that says why.
+
+    A run that only the cluster's lock knows of is not decided here, because the lock may expire while the plan is
+    made. Planning finds such a run, and the new run takes it over.
 
     Args:
         dead: This machine's unfinished runs with the command's goal whose process is gone, the latest first.
@@ -121,7 +126,13 @@ def decide(
 
 
 class DeadRuns(NamedTuple):
-    """This machine's unfinished runs with a runbook's goals (the latest first), a poll, and the cluster's past runs."""
+    """The result of `dead_runs`.
+
+    Attributes:
+        files: The journals of the dead runs with one of the runbook's goals, the latest first.
+        observed: The poll of the cluster that these runs belong to.
+        past: What that cluster remembers of runs.
+    """
 
     files: Sequence[RunFile] = ()
     observed: Observation = Observation(nodes=())
@@ -294,7 +305,7 @@ def _facts_of(planned: Planned) -> Facts:
 
 def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[str]) -> None:
     """Carry out a confirmed plan. `dead` has the runs whose lock the new run may take at once."""
-    observed, plan, earlier, took_over = planned
+    observed, plan, earlier, took_over = planned  # `earlier` is the unfinished run that this run continues, if any
     session.deadline.lift()
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
@@ -396,6 +407,9 @@ def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Plan
 
     Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken for a
     dead node.
+
+    `own` is as for `approve`. Two budgets limit the waits: `settling` for transient rules, such as those that
+    fail during an election, and `starting` for the rules in `Runbook.awaits`.
     """
     settling = None
     starting = Starting(session)
@@ -454,7 +468,11 @@ def _observe(
 def _round(
     session: Session, runbook: Runbook, observed: Observation, last: Planned | None, own: Sequence[RunFile]
 ) -> Planned:
-    """Plan once. Return `last` instead if the deadline cut short the poll, or cut short the requests of a failing plan."""
+    """Plan once, and return the plan.
+
+    If the deadline has passed, a failure may only mean that a request had no time left. So the previous plan,
+    `last`, is returned if the poll was cut short, or if planning fails or is refused after the deadline.
+    """
     if last is not None and observed is last.observed:
         return last
     session.check_name(session.cluster_name(observed))
@@ -562,6 +580,7 @@ def _execute(run: Run, journal: Journal, lock: ClusterLock) -> None:
 
 
 def _finish(session: Session, runbook: Runbook, journal: Journal, *, is_new: bool = True) -> None:
+    """Write and show the receipt of a finished run. `is_new` is false if an earlier command finished the run."""
     data = receipt_of(journal)
     try:
         path = write_receipt(journal, data)
@@ -582,7 +601,10 @@ def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: st
 
 @contextmanager
 def _releasing(run: Run, journal: Journal, lock: ClusterLock) -> Iterator[None]:
-    """Release the lock when the run ends, and print the path of the journal if the run failed."""
+    """Release the lock when the run ends, and print the path of the journal if the run failed.
+
+    A run that needs attention leaves its progress in the expired lock, so that another machine can continue it.
+    """
     try:
         yield
     except CtlError as error:
@@ -700,7 +722,7 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         runbook = typed or runbook_of(file.began)
         _check_receipt(file)
         lock_type = _lock_type(runbook, file.progress.facts, Observation(nodes=()))
-        if file.outcome not in RESUMABLE:
+        if file.outcome not in RESUMABLE:  # the run has ended, but may have died before it released its lock
             lock_type(session.client, journal.run_id, runbook.name).release_leftover()
             _report_ended(session, runbook, journal, file, undo=undo)
             return
@@ -727,6 +749,7 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         if not goes_back:
             _try_tools(run)
 
+        # The lock is taken with the run's progress in it. Only its holder may record that the run continues.
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=goes_back)
@@ -857,7 +880,11 @@ def _why_undone(file: RunFile) -> str:
 
 
 def _undo(run: Run, lock: ClusterLock, journal: Journal, *, why: str | None) -> None:
-    """Undo a run on request if `why` is None. Otherwise finish the undo of a failed run, and raise the failure."""
+    """Roll a run back.
+
+    If `why` is None, the operator asked for the rollback, so a complete rollback is a success. Otherwise `why`
+    is the failure that began the rollback earlier, and an error is raised even after a complete rollback.
+    """
     with _releasing(run, journal, lock):
         signals.ignore_all()
         if why is not None:

@@ -39,6 +39,7 @@ def check_plain(template: str, where: str) -> None:
     """
     words = _WORD.findall(template)
     gaps = _WORD.split(template.strip())
+    # `gaps[n]` is the white space before `words[n]`. A line that begins with a program is a command of its own.
     if any("\n" in gap and shutil.which(word) for gap, word in zip(gaps, words, strict=False)):
         hint = "make each line a step of its own, or write sh -c '…' around all of them"
         raise CtlError("config", f"{where}: the command has several lines, but only one command can be run", hint=hint)
@@ -82,11 +83,11 @@ def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[
         names: the known placeholders.
     """
     words = _WORD.findall(template)
-    found = [word for word in _local(words) if _OPERATOR.fullmatch(word) or _ends_command(word)]
+    shell_words = [word for word in _local(words) if _OPERATOR.fullmatch(word) or _ends_command(word)]
     if not _WITH_SHELL & {word.rpartition("/")[2] for word in words}:
-        found += [word for word in words if _EXPANSION.search(_SINGLE_QUOTED.sub("", word.replace("\\$", "")))]
-    if found:
-        yield f"{where}: {found[0]} is passed as an argument, as there is no shell; if you want that, put it in single quotes"
+        shell_words += [word for word in words if _EXPANSION.search(_SINGLE_QUOTED.sub("", word.replace("\\$", "")))]
+    if shell_words:
+        yield f"{where}: {shell_words[0]} is passed as an argument, as there is no shell; if you want that, put it in single quotes"
     if "\n" in _WORD.sub("", template.strip()):
         yield f"{where}: all lines are run as one command; if you want that, write it on one line"
     for doubled in _DOUBLED.finditer(template):

@@ -49,6 +49,7 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
         CtlError: `config` if two shells would read a value and interpret it.
     """
     filled = fill(words, values, lambda text: _ScriptOfRunbook(text, where))
+    # A parameter that is the whole command of `ssh` is a script, so it is not quoted.
     if _remote_command(words) == words[-1:] and _PLACEHOLDER.fullmatch(words[-1]):
         filled[-1] = words[-1].format_map(values)
     return filled
@@ -57,10 +58,14 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
 def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[str], _Script] | None = None) -> list[str]:
     """Return the words of a command with their values.
 
+    Args:
+        script: Makes the `_Script` that quotes the values in a text which a shell will read.
+
     Raises:
         KeyError: A placeholder has no value.
     """
     programs = [word.rpartition("/")[2] for word in words]
+    # A program such as `ssh` joins all following words with spaces, so these words are quoted as one script.
     joined_from = next((at for at, program in enumerate(programs) if program in JOINS_WORDS), len(words)) + 1
     script = script or _Script
     joined = script(" ".join(words[joined_from:]))
@@ -106,8 +111,9 @@ class _Script:
     """Tracks the quoting of a script as a shell reads it. `fill` must get the parts of the script in order."""
 
     def __init__(self, text: str) -> None:
-        self._is_clear = _NESTED.search(text) is None
+        self._is_quoting_known = _NESTED.search(text) is None
         self._quote = ""
+        """The quote character that is open at this point of the script, or an empty string."""
 
     def fill(self, part: str, values: Mapping[str, object]) -> str:
         filled = ""
@@ -124,14 +130,14 @@ class _Script:
         for letter in letters:
             if letter == "\\" and self._quote != "'":
                 if next(letters, None) is None:  # a trailing backslash would escape the first character of the value
-                    self._is_clear = False
+                    self._is_quoting_known = False
             elif letter == self._quote:
                 self._quote = ""
             elif letter in "'\"" and not self._quote:
                 self._quote = letter
 
     def _quoted(self, name: str, value: str) -> str:
-        if not self._is_clear:
+        if not self._is_quoting_known:
             return self._for_two_shells(name, value)
         match self._quote:
             case "'":
@@ -149,6 +155,8 @@ class _Script:
 
 
 class _ScriptOfRunbook(_Script):
+    """A script whose values are the operator's parameters. These are split into words, and refused instead of altered."""
+
     def __init__(self, text: str, where: str) -> None:
         super().__init__(text)
         self._where = where

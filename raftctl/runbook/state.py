@@ -97,4 +97,5 @@ def changes(before: Facts, after: Facts) -> Facts:
 def shared(progress: RunProgress) -> RunProgress:
     """Return a copy without the facts that stay on this machine."""
     facts = {name: value for name, value in progress.facts.items() if not name.startswith(_LOCAL_FACT)}
+    # Encoding and decoding makes a deep copy, which later changes of the run's state do not reach.
     return msgspec.json.decode(msgspec.json.encode(msgspec.structs.replace(progress, facts=facts)), type=RunProgress)

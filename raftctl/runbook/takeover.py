@@ -12,9 +12,14 @@ the first step if the command's rules hold. If the rules fail only because of th
 command continues from that run's progress, with a journal of its own. Parameters and commands always come
 from the command line and the context, never from the cluster.
 
-A run that has left the cluster without a quorum needs `--override no-lock`, because raftctl cannot see whether
-it is still alive. No step is recorded while the cluster accepts no writes, and a restore of etcd records none.
-The driver `http` cannot start a process, and the other drivers cannot continue with an engine that it stopped.
+There are three limits:
+
+- A run that has left the cluster without a quorum needs `--override no-lock`, because raftctl cannot see whether
+  it is still alive.
+- The lock may lack steps. None is recorded while the cluster accepts no writes, and a restore of etcd records none.
+- The new run may need the driver of the earlier run. The driver `http` cannot start a process, and the other
+  drivers cannot continue with an engine that `http` stopped.
+
 Source: docs/runbooks.md.
 """
 
@@ -46,6 +51,7 @@ _OF_A_CHANGED_MEMBER: Final = frozenset({"node_not_found", "refused"})
 """The errors that planning raises for a member that a run has removed, or has added but not started."""
 _TAKEN_OVER_MAX: Final = 10
 _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healthy", "snapshot-or-log"})
+"""Rules that cannot hold without a quorum. They are dropped if only the earlier run's nodes are missing."""
 
 
 class Takeover(msgspec.Struct, frozen=True):
@@ -77,7 +83,11 @@ class Planned(NamedTuple):
 
 
 def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile] = ()) -> Planned:
-    """Plan a new run. `own` has this machine's dead runs with the same goal, whose locks do not count."""
+    """Plan a new run, which starts from the first step or continues an unfinished run with the same goal.
+
+    `own` has the journals of this machine's unfinished runs with that goal whose process is gone. A lock that
+    one of them holds does not block the new run.
+    """
     held = visible_lock(session, observed)
     if held is None:
         return Planned(observed, _fresh_plan(session, runbook, observed, None), None, _taken_over(own, None))
@@ -92,16 +102,17 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     if earlier is None:
         return Planned(observed, _fresh_plan(session, runbook, observed, holder), None, took_over)
 
+    # An earlier run could be continued. But a start from the first step is preferred if its rules hold.
     fresh = None
     with ignoring(*_OF_A_CHANGED_MEMBER):
         fresh = _fresh_plan(session, runbook, observed, holder)
     if fresh is not None and _may_start_anew(session, runbook, fresh):
         return Planned(observed, fresh, None, took_over)
 
-    lock = no_lock(observed, 0, holder)
+    lock_rule = no_lock(observed, 0, holder)
     if dead is None and not observed.quorum.reached:
-        lock = _perhaps_in_progress(lock, held)
-    return Planned(observed, _finishing(session, runbook, observed, earlier, fresh, lock), earlier, took_over)
+        lock_rule = _perhaps_in_progress(lock_rule, held)
+    return Planned(observed, _finishing(session, runbook, observed, earlier, fresh, lock_rule), earlier, took_over)
 
 
 def _replaced_run(runbook: Runbook, observed: Observation, held: HeldLock, dead: RunFile | None) -> Takeover | None:
@@ -152,20 +163,24 @@ def _may_start_anew(session: Session, runbook: Runbook, fresh: Plan) -> bool:
     return not any(item.verdict.refuses for item in fresh.findings)
 
 
-def _perhaps_in_progress(lock: Finding, held: HeldLock) -> Finding:
+def _perhaps_in_progress(lock_rule: Finding, held: HeldLock) -> Finding:
     why = f"without a quorum, raftctl cannot tell whether run {printable(held.holder.run)} is still in progress"
-    hint = "if the run's process is gone, add --override no-lock"
-    return unknown(lock.rule, why, lock.threshold, hint=hint, overridable=True)
+    hint = "if the run's process is gone, add --override no-lock_rule"
+    return unknown(lock_rule.rule, why, lock_rule.threshold, hint=hint, overridable=True)
 
 
 def _finishing(
-    session: Session, runbook: Runbook, observed: Observation, earlier: Takeover, fresh: Plan | None, lock: Finding
+    session: Session, runbook: Runbook, observed: Observation, earlier: Takeover, fresh: Plan | None, lock_rule: Finding
 ) -> Plan:
-    """Return the plan of the remaining steps, with the rules that the earlier steps do not break."""
+    """Return the plan of the steps that the earlier run has left.
+
+    The plan keeps the rules of `fresh`, the plan from the first step, except those that the earlier steps break.
+    `fresh` is None if no such plan can be made. `lock_rule` replaces its rule `no-lock`.
+    """
     holder = earlier.lock.holder
     progress = earlier.progress
     stage = earlier.stage
-    broken = {lock.rule, *runbook.broken_rules(observed, progress)}
+    broken = {lock_rule.rule, *runbook.broken_rules(observed, progress)}
     if not observed.quorum.reached and observed.absences.keys() <= {*stage.nodes}:
         broken |= _NEED_A_QUORUM
     run = Run(session, runbook, progress)
@@ -173,7 +188,7 @@ def _finishing(
     kept = []
     if fresh is not None:
         kept = [item for item in fresh.findings if item.rule not in broken]
-    findings = [*kept, *_same_driver(runbook, observed, stage, left), lock]
+    findings = [*kept, *_same_driver(runbook, observed, stage, left), lock_rule]
     rules = {item.rule for item in findings}
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
     return Plan(
@@ -197,19 +212,19 @@ def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Se
     for step in left:
         if step.driver and step.name in stage.drivers and stage.drivers[step.name] != step.driver:
             first_changed.setdefault(runbook.node or step.nodes[0], step)
-    found = []
+    findings = []
     for node, step in first_changed.items():
-        was = printable(stage.drivers[step.name])
-        obstacle = _why_driver_cannot_continue(step, was, observed.status(node), undoing=stage.progress.undoing)
-        measured = f"the run used the driver {was} for node {node}, but this command uses {step.driver}"
+        earlier_driver = printable(stage.drivers[step.name])
+        obstacle = _why_driver_cannot_continue(step, earlier_driver, observed.status(node), undoing=stage.progress.undoing)
+        measured = f"the run used the driver {earlier_driver} for node {node}, but this command uses {step.driver}"
         if obstacle:
             measured += f", which {obstacle}"
-        hint = _with_driver(runbook, stage, node, was)
-        found.append(finding("same-driver", not obstacle, measured, "the same driver as before", hint=hint))
-    for item in found:
+        hint = _with_driver(runbook, stage, node, earlier_driver)
+        findings.append(finding("same-driver", not obstacle, measured, "the same driver as before", hint=hint))
+    for item in findings:
         if item.verdict.refuses:
             return [item]
-    return [msgspec.structs.replace(found[0], verdict=Verdict.WARN)] if found else []
+    return [msgspec.structs.replace(findings[0], verdict=Verdict.WARN)] if findings else []
 
 
 def _why_driver_cannot_continue(step: Step, earlier_driver: str, status: NodeStatus | None, *, undoing: bool) -> str:

@@ -1,6 +1,7 @@
-"""The warning of a backup timer on a machine that is not prepared to copy the backups away.
+"""Warns if the machine with the backup timer would keep its backups to itself.
 
-A drop-in of the backup unit makes the copy. It stays on its machine when the timer moves, and the unit succeeds without it.
+Operators copy backups to other storage with a systemd drop-in for the backup unit. If the timer moves to another
+machine, the drop-in stays behind. The unit then still succeeds, so the missing copies would go unnoticed.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from raftctl.text import listed, node_list, printable
 
 def backups_copied(reports: Mapping[int, Report], chosen: int | None) -> list[Finding]:
     """Warn if the timer's machine lacks a drop-in of another one. `chosen` is the node of `--backups-on`, if any."""
-    known = {name for report in reports.values() for name in report.backup_drop_ins}
+    all_drop_ins = {name for report in reports.values() for name in report.backup_drop_ins}
     for node, report in reports.items():
         has_timer = "backups" in report.timers if chosen is None else node == chosen
-        if has_timer and (missing := known.difference(report.backup_drop_ins)):
+        if has_timer and (missing := all_drop_ins.difference(report.backup_drop_ins)):
             others = [other for other, one in reports.items() if missing.intersection(one.backup_drop_ins)]
             measured = (
                 f"the backups of node {node} may stay on its machine, whose raft-backup.service.d lacks "

@@ -38,6 +38,7 @@ for python in "$(dirname "$(readlink -m "$RAFT_INSTALL_ROOT/usr/local/bin/raft-e
 done
 echo '"the machine has no Python 3.11 or later; install it together with its module venv"'
 """
+"""A shell script that finds a Python 3.11 or later on the machine, and runs its first argument with it."""
 _LOAD: Final = """
 import importlib.util, json, sys
 sources, request = json.load(sys.stdin.buffer)
@@ -53,6 +54,10 @@ sys.meta_path.insert(0, Sent())
 from raft_engine.common.installer.install import answer
 print(answer(request))
 """
+"""A Python program that reads the installer's sources and a request from stdin, and prints the report.
+
+The sources are imported from memory, so nothing has to be installed on the machine first.
+"""
 
 
 class Package(NamedTuple):
@@ -65,12 +70,12 @@ class Package(NamedTuple):
 def read_package(path: Path) -> Package:
     """Return a wheel, or the wheels in a directory. Of several versions of raftctl, only the latest counts."""
     files = sorted(path.glob("*.whl")) if path.is_dir() else [path]
-    own = {file: found[1] for file in files if (found := re.fullmatch(r"raftctl-([\w.+]+)-.+\.whl", file.name))}
-    if not own:
+    versions = {file: match[1] for file in files if (match := re.fullmatch(r"raftctl-([\w.+]+)-.+\.whl", file.name))}
+    if not versions:
         hint = "to build the wheels, run in a clone: pip wheel --wheel-dir wheels ."
         raise usage(f"--package: {path} is neither a wheel of raftctl nor a directory with one", hint)
-    version = max(own.values(), key=version_order)
-    files = [file for file in files if own.get(file, version) == version]
+    version = max(versions.values(), key=version_order)
+    files = [file for file in files if versions.get(file, version) == version]
     try:
         wheels = {file.name: base64.b64encode(read_bytes(file, _WHEEL_BYTES_MAX)).decode() for file in files}
     except OSError as error:
@@ -146,10 +151,10 @@ def deliver(
     answers = dict[int, Report | CtlError]()
     calls.add([*requests])
     while len(answers) < len(requests):
-        if (came := calls.next(within_s=1.0)) is None:
+        if (finished := calls.next(within_s=1.0)) is None:
             while_waiting()
         else:
-            node, answer = came
+            node, answer = finished
             answers[node] = answer
     reports = {}
     errors = {}

@@ -18,14 +18,20 @@ _NOT_LOADED = frozenset({"certificates_not_loaded", "tokens_not_loaded"})
 
 
 def outdated_settings(report: Report, reported: NodeSettings | CtlError) -> list[str]:
-    """Return the tuning that a node has not taken from its node.toml. Nodes rewrite paths and addresses."""
+    """Return the names of the tuning settings whose value in the running node differs from its node.toml.
+
+    Paths and addresses are not compared, because a node reports them in another form than the file has.
+    """
     used = reported.settings if isinstance(reported, NodeSettings) else {}
     tuning = {name: value for name, value in report.settings.items() if name.startswith(("raft.", "storage.", "kv."))}
     return [name for name, value in tuning.items() if type(used.get(name)) is type(value) and used[name] != value]
 
 
 def why_not_applied(session: Session, folder: CertificateFolder, node: int, url: str, report: Report) -> str:
-    """Return what the node does not report as intended, or "". A new connection proves that its certificate works."""
+    """Return how the running node differs from what was installed, as the rest of a sentence, or "" if it does not.
+
+    The node is asked over a new connection, which proves that its present certificate works.
+    """
     with closing(session.engine_at([url])) as client:
         status = client.statuses_at([url])[url]
         if isinstance(status, CtlError):

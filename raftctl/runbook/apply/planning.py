@@ -1,8 +1,11 @@
-"""The plan of `cluster apply`: what each machine gets, and what must wait for a better day.
+"""The plan of `cluster apply`: what each machine gets, and what is postponed.
 
-A revocation must not depend on a healthy cluster, and neither must the machine that replaces a dead one. So a plan
-with such urgent work leaves out the machines that fail, and postpones restarts that would be unsafe. It is refused
-only if it is the first installation, or if it is an upgrade that cannot be completed.
+Some work is *urgent*, and must not depend on a healthy cluster: revoking or changing a credential, and starting a
+machine that replaces a dead one. So a plan leaves out the machines that fail, and a plan with urgent work postpones
+the restarts that would be unsafe. A failing machine refuses the plan if it is the first installation, an upgrade
+that cannot be completed, or the machine that should get a timer.
+
+A *stray* is a credential that the machines have, but the operator's directory lacks (`strays.py`).
 """
 
 from __future__ import annotations
@@ -61,6 +64,8 @@ class ApplyState(RestartState, kw_only=True):
     Attributes:
         urls: The nodes whose machines the run works on.
         endpoints: The URLs of the members, for the timers.
+        environment: The name of the Python environment that `--package` installs.
+        forms: Whether the run forms a new cluster.
         digest: The digest of the files and the package that the plan was made for.
         starts: The nodes whose service is started.
         new_tokens: The timers whose token is replaced or removed.
@@ -71,8 +76,9 @@ class ApplyState(RestartState, kw_only=True):
         differences: The old and new values of the plan, for the result.
         approved: What the run may overwrite on each machine.
         broken: The nodes whose present software does not start.
-        left: Why a node is not as intended.
-        optional: The new machines that only the directory names. They may be long gone, so they hold nothing up.
+        left: For each node that the run could not bring to its intended state, the reason.
+        optional: The machines that the directory names, but that are not members yet. They may be long gone,
+            so their failure does not stop the run.
     """
 
     urls: dict[int, str] = msgspec.field(default={})
@@ -111,7 +117,10 @@ class ApplyState(RestartState, kw_only=True):
 
 @dataclass(frozen=True)
 class Survey:
-    """The results of a dry run on every machine, from which plans are made. `state` is what the machines were asked for."""
+    """The results of a dry run on every machine, from which plans are made.
+
+    `state` has what the dry run asked the machines for. `reports` and `errors` have their answers, by node.
+    """
 
     params: ApplyParams
     folder: CertificateFolder
@@ -125,9 +134,9 @@ class Survey:
         if not self.reports:  # `machines-ready` says why
             return Strays([], [], [])
         params = self.params
-        found = decide(self.folder, self.reports.values(), keep=params.keep, revoke=params.revoke, timers=params.timers)
-        lost = self.lost_tokens.among([*self.folder.tokens(), *found.undecided], self.reports.values())
-        return Strays(found.kept, [*found.revoked, *lost], [one for one in found.undecided if one not in lost])
+        decided = decide(self.folder, self.reports.values(), keep=params.keep, revoke=params.revoke, timers=params.timers)
+        lost = self.lost_tokens.among([*self.folder.tokens(), *decided.undecided], self.reports.values())
+        return Strays(decided.kept, [*decided.revoked, *lost], [one for one in decided.undecided if one not in lost])
 
     @property
     def _clients(self) -> list[TokenLine]:
@@ -202,19 +211,23 @@ class Survey:
         return steps
 
     def _machines_ready(self, observed: Observation, *, forms: bool) -> Finding:
+        """Return the rule `machines-ready`. It only warns if the run can do without the machines that failed."""
         errors = self.errors
         measured = troubles(self.reports, errors)
         hint = Advice(*(error.hint for error in errors.values()))
         if forms and any(error.code in {"unreachable", "login_failed"} for error in errors.values()):
             hint = Advice(hint, "if a host is mistyped, run `cluster new` again with the right hosts")
-        found = finding("machines-ready", not measured, measured or "all are ready", "every machine is ready", hint=hint)
+        ready = finding("machines-ready", not measured, measured or "all are ready", "every machine is ready", hint=hint)
         has_lost_timer_node = any(node in errors for node in self.params.timers.values())
         if forms or not self.reports or has_lost_timer_node or self._troubles_spoil_upgrade(observed):
-            return found
-        return found.as_warning()
+            return ready
+        return ready.as_warning()
 
     def _troubles_spoil_upgrade(self, observed: Observation) -> bool:
-        """Return whether the run is an upgrade that must not leave out a machine."""
+        """Return whether the run is an upgrade that must not go on without the machines that failed.
+
+        An upgrade goes on if only `optional` machines failed, or if it has urgent work and the failed nodes are down.
+        """
         if not self.params.package:
             return False
         errors = self.errors
@@ -225,16 +238,21 @@ class Survey:
         return not (self._is_urgent and failed_nodes_are_down)
 
     def _stays_revoked(self) -> Finding:
-        back = sorted({name for one in self.reports.values() for name in one.revoked})
-        measured = printable(f"the {listed(back)} may have been revoked") if back else "none returns"
+        """Return the rule that the directory grants no access again that the machines have recorded as revoked."""
+        returning = sorted({name for one in self.reports.values() for name in one.revoked})
+        measured = printable(f"the {listed(returning)} may have been revoked") if returning else "none returns"
         hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
         recorded = revocations(self.folder, self.reports.values())
-        known = [one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)) & {*back}]
-        if known:
-            measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, known))}")
-            revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in known)))
+        revoked_tokens = [
+            one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)) & {*returning}
+        ]
+        if revoked_tokens:
+            measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, revoked_tokens))}")
+            revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in revoked_tokens)))
             hint = Advice("to record that in this copy", revoke, "then repeat the command")
-        return finding("stays-revoked", not back, measured, "no removed credential returns", hint=hint, overridable=True)
+        return finding(
+            "stays-revoked", not returning, measured, "no removed credential returns", hint=hint, overridable=True
+        )
 
     def _credentials_known(self) -> list[Finding]:
         if not (undecided := self.strays.undecided):
@@ -258,7 +276,7 @@ class Survey:
         rules = [one for one in plan.findings if one.rule not in covered]
         overrides = [one.rule for one in rules if one.rule in session.flags.override]
         if self._is_urgent and refusal(with_overrides(rules, overrides), ""):
-            state.order = []
+            state.order = []  # the restarts are postponed, so that they do not hold up the urgent work
             return [one.as_warning() for one in rules], []
         sentences = [
             Advice(f"with version {due[node].version}: {step}") for node, step in zip(state.order, plan.steps, strict=True)

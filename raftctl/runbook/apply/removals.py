@@ -63,16 +63,19 @@ class Removals(msgspec.Struct, kw_only=True):
 
 @dataclass(frozen=True)
 class LostTokens:
-    """The tokens that the timers of removed nodes have, by their hashes or ids. The journal does not get them."""
+    """The tokens that the timers of removed nodes have. `marks` has their hashes or ids, and is never journalled."""
 
     marks: set[str] = field(default_factory=set, repr=False)
 
     def among(self, clients: Iterable[TokenLine], members: Collection[Report]) -> list[TokenLine]:
-        """Return the clients to revoke. A token that an operator has made, or that a member uses, stays valid."""
+        """Return the lost tokens among `clients`, which are to be revoked.
+
+        A token that an operator has made, or that a timer of a member uses, stays valid.
+        """
         owners = {timer.owner for timer in TIMERS.values()}
         used = {digest for report in members for digest in report.timers.values()}
-        own = [one for one in clients if one.name in owners and one.digest.hex() not in used]
-        return [one for one in own if self.marks & {one.id, one.digest.hex()}]
+        unused_timer_tokens = [one for one in clients if one.name in owners and one.digest.hex() not in used]
+        return [one for one in unused_timer_tokens if self.marks & {one.id, one.digest.hex()}]
 
 
 def examine(
@@ -99,7 +102,7 @@ def examine(
 
 
 def disabling(folder: CertificateFolder, removals: Removals, again: Hint) -> Step:
-    """Return the step that disables the machines of the plan."""
+    """Return the step that disables the machines of the plan. `again` says how to make a new plan."""
 
     def rules(_run: Run, observed: Observation) -> list[Finding]:
         return [still_removed(observed, removals.changes, again)]

@@ -32,7 +32,10 @@ def copy_id(certificates: Path) -> str:
 
 
 def add_unused(report: Report, version: str, used: NodeSettings | CtlError) -> None:
-    """Add what the machine has already, but its running node does not use yet, as after an interrupted run."""
+    """Add to `report` what the machine has already, but its running node does not use yet, as after an interrupted run.
+
+    `version` and `used` are the version and the settings that the running node reports.
+    """
     unused = [of_version(version, report.version)] if version != report.version else []
     if isinstance(used, NodeSettings):
         unused += [of_setting(name, used.settings[name], report.settings[name]) for name in outdated_settings(report, used)]
@@ -61,6 +64,7 @@ def no_downgrade(reports: Mapping[int, Report], cluster: str) -> list[Finding]:
 
 
 def settings_known(reports: Mapping[int, Report]) -> list[Finding]:
+    """Warn if the run replaces settings that were applied from another copy of the directory, or from an unknown one."""
     by_sender: dict[str | None, list[Difference]] = {}
     for report in reports.values():
         for one in report.differences:

@@ -30,7 +30,7 @@ class Restart:
 
     Attributes:
         plain: The node's step of `rolling-restart`.
-        request: A request for the node's machine that changes nothing.
+        request: The basic request for the node's machine. The steps add the fields that switch or roll back.
         deliver: Runs the installer.
         command: The command that makes a new plan.
     """
@@ -86,8 +86,8 @@ class Restart:
     def _undo(self, run: Run) -> None:
         """Leave the node running. If it has come back, it keeps the change."""
         if self.plain.name in run.progress.done:
-            with suppress(CtlError):  # otherwise the next run tells the machine
-                self._send(run, replace(self.request, is_up=True, approved=None))
+            with suppress(CtlError):  # if this fails, the next run confirms the change
+                self._send(run, replace(self.request, is_up=True, approved=None))  # confirms that the change works
             run.note(f"node {self._node} has come back, and keeps the change")
         else:
             self._put_back(run)

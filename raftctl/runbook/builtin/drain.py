@@ -128,7 +128,8 @@ class Drain(Runbook):
         return summary
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
-        changed = self.state.campaigned != self.params.undo or self.state.handed_to is not None
+        had_other_setting = self.state.campaigned != self.params.undo  # only `--undo` wants the node to campaign
+        changed = had_other_setting or self.state.handed_to is not None
         return {"undo": self.params.undo, "handed_to": self.state.handed_to, "changed": changed}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
@@ -143,7 +144,10 @@ class Drain(Runbook):
 
 
 def drain(run: Run, node: int) -> HandOver:
-    """Return when a node neither leads nor campaigns. A restart during the transfer switches its elections on again."""
+    """Return when a node neither leads nor campaigns.
+
+    Elections are switched off twice, because a restart during the transfer would switch them on again.
+    """
     set_campaigns(run, node, campaigns=False)
     result = hand_over(run, node)
     set_campaigns(run, node, campaigns=False)

@@ -53,7 +53,7 @@ class GrowParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GrowState(State, kw_only=True):
-    """The results, for the receipt."""
+    """The results, for the receipt. `grows` says whether the plan adds a voter."""
 
     voters: list[int] = msgspec.field(default=[])
     grows: bool = True

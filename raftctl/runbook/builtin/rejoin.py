@@ -1,5 +1,8 @@
 """rejoin-node: wipes a voter, keeps its vote, and rebuilds it from the other nodes.
 
+A *barrier* is a log entry that marks a point in time: a voter that holds it also holds every earlier entry. The
+*permission* lets the leader accept that the node comes back with a shorter log (`runbook/steps/leadership.py`).
+
 The steps: compare the leader with another voter; stop the node; make the leader append a barrier that enough
 other voters hold; permit the node to rejoin with less data; check that leader and term are unchanged; wipe;
 start; wait until the node has caught up; prove that its data equals the leader's.
@@ -86,12 +89,15 @@ class RejoinState(wipe.WipeState, kw_only=True):
 
     Attributes:
         incarnation: The node's incarnation when the plan was made.
+        reason: The operator's `--reason`, which is stored with the old data.
         transfers: Whether the node led when the plan was made.
         ran: Whether the node's engine ran when the plan was made.
         drained: Whether the node was drained when it was stopped.
         discarded: Whether the run has begun to delete the old data.
         stops_writes: Whether the plan says that writes stop while the node is away.
-        leader: The node that wrote the barrier and granted the permission, in `term`.
+        leader: The node that wrote the barrier and granted the permission.
+        term: The term in which it did both.
+        barrier: The barrier, and the voters that hold it.
     """
 
     reason: str = ""
@@ -111,7 +117,7 @@ class Rebuild(Runbook):
     rebuilds = True
     state: wipe.RebuildState
     doubt = ""
-    """Why an earlier run's rebuild of the node no longer counts, if a fresh check has found a reason."""
+    """Why an earlier run's rebuild of the node cannot be trusted, or an empty string. `rejoin_choice.py` sets it."""
 
     def __init__(self, params: RejoinParams, *, is_asked: bool = False) -> None:
         self.params: RejoinParams = params
@@ -183,6 +189,7 @@ class Rejoin(Rebuild):
         """
         replication = observed.replication(self._target)
         is_awaited = replication is not None and replication.revert_armed  # the node has not come back empty yet
+        # An earlier run has wiped the node, the node has come back, and a fresh check has found it faulty again.
         is_outdated = self.doubt and progress.facts.get("wipe_order") and not is_awaited
         is_gone = why_gone(self._target, observed, incarnation=progress.facts.get("incarnation", ""))
         if is_outdated or (is_gone and not progress.undoing) or "stop" not in progress.begun:
@@ -213,7 +220,7 @@ class Rejoin(Rebuild):
         tolerance = tolerance_left(observed, node)
         status = observed.status(node)
         notes: list[Hint] = []
-        if findings[0].verdict is Verdict.OK:
+        if findings[0].verdict is Verdict.OK:  # the first rule is `identity`, which the note relies on
             notes.append(self._procedure_note(status))
         notes.append(rollback_note(self._point_of_no_return(session)))
         return Plan(
@@ -271,10 +278,13 @@ class Rejoin(Rebuild):
         state = self.state
         gone = self._why_gone
         discards = self.params.discards
-        title = f"Transfer leadership from node {node} to another voter"
-        first = Step(name="transfer", title=title, do=lambda run: hand_over(run, node).summary)
+        transfer = Step(
+            name="transfer",
+            title=f"Transfer leadership from node {node} to another voter",
+            do=lambda run: hand_over(run, node).summary,
+        )
         return [
-            *([first] if state.transfers else []),
+            *([transfer] if state.transfers else []),
             preflight(lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._check_source),
             Step(
                 name="stop",
@@ -359,7 +369,7 @@ class Rejoin(Rebuild):
             return False
         if wipe.recovers(status, order):
             return True
-        return not status.stopped and wipe.is_seen(run, self.state, self._target)
+        return not status.stopped and wipe.look_for_wipe(run, self.state, self._target)
 
     def _rules_to_undo(self, _run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for an undo. An undo stops the node only if the node may have been wiped."""
@@ -398,6 +408,7 @@ class Rejoin(Rebuild):
             set_campaigns(run, self._target, campaigns=False)
 
     def _start_again(self, run: Run) -> None:
+        """Undo the stop. If the node has run with wiped data, also revoke the permission that `_revoke_permission` left."""
         if self.state.ran:
             self._start_node(run)
             runs = True
@@ -448,7 +459,13 @@ class Rejoin(Rebuild):
         return status is not None and (not status.stopped or status.engine_run != self.state.engine_run)
 
     def _revoke_permission(self, run: Run) -> None:
-        if self.state.ran_wiped and not self._why_gone(observed := run.client.observe()):
+        """Undo the step `protect`.
+
+        A node that has run with wiped data needs the permission once more, to come back with its old log. So the
+        permission is granted again here, and `_start_again` revokes it afterwards.
+        """
+        observed = run.client.observe() if self.state.ran_wiped else None
+        if observed is not None and not self._why_gone(observed):
             if self.state.stops_writes or tolerance_left(observed, self._target) < 0:
                 # No leader can be elected without the node's vote; the node lacks the barrier, so it cannot win.
                 self._start_node(run)
@@ -505,14 +522,18 @@ class Rejoin(Rebuild):
     # -- after it ----------------------------------------------------------------------------------
 
     def _start(self, run: Run) -> str:
-        self.state.ran_wiped = True
+        self.state.ran_wiped = True  # saved before the start, because an undo cannot tell later whether the node ran
         run.save()
         self._discard(run)
         self._start_node(run)
         return f"the node starts no election and serves no read until it has {self._barrier}"
 
     def _discard(self, run: Run) -> None:
-        """Delete the old data on request. If the driver has stopped the process, that must wait for the start."""
+        """Delete the old data if `--discard-old-data` was given.
+
+        Only a running process can do that. So the method is called before the start, and again after the start
+        for a driver that has stopped the process.
+        """
         node = self._target
         state = self.state
         if not self.params.discards:

@@ -64,6 +64,7 @@ class BlankState(RebuildState, kw_only=True):
         retires: Whether the plan allows the run to set an older copy of the directory aside.
         drained: Whether the node was drained when the plan was made.
         incarnation: The incarnation that will be admitted; empty until it was observed.
+        old_incarnations: The node's incarnations in the configuration when the plan was made.
         allowed_again: How often a new leader was granted the permission.
     """
 
@@ -83,9 +84,9 @@ class RejoinBlank(Rebuild):
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """Return the progress of an earlier run. If the node's directory has changed again, return None to start anew."""
         status = observed.status(self._target)
-        known = state_of(progress.facts, BlankState).incarnation
-        is_other = status is not None and known not in {"", status.incarnation}
-        return None if is_other else with_own_driver(session, self.params, progress)
+        recorded = state_of(progress.facts, BlankState).incarnation
+        has_other_directory = status is not None and recorded not in {"", status.incarnation}
+        return None if has_other_directory else with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         admitted = observed.membership.incarnations.get(self._target, ())
@@ -141,7 +142,7 @@ class RejoinBlank(Rebuild):
     def steps(self) -> Sequence[Step]:
         node = self._target
         driver = self.params.driver
-        first = Step(
+        start = Step(
             name="start",
             title=f"Start node {node} ({driver})",
             driver=driver,
@@ -153,7 +154,7 @@ class RejoinBlank(Rebuild):
         )
         retire = Step(name="retire", title=f"Move outdated data of node {node} aside", rules=self._rules, do=self._retire)
         return [
-            *([first] if self.state.starts else []),
+            *([start] if self.state.starts else []),
             *([retire] if self.state.retires else []),
             preflight(self._rules, self._preflight),
             Step(
@@ -187,7 +188,7 @@ class RejoinBlank(Rebuild):
         state = self.state
         starts = state.starts and "start" not in done
         retires = state.retires and "retire" not in done
-        found = blank_rules(
+        findings = blank_rules(
             observed,
             self._target,
             None,
@@ -197,7 +198,7 @@ class RejoinBlank(Rebuild):
             discards=self.params.discards,
         )
         # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.
-        return [one for one in found if not (retires and one.rule == "no-lock")]
+        return [one for one in findings if not (retires and one.rule == "no-lock")]
 
     def _retire(self, run: Run) -> str:
         node = self._target
@@ -289,7 +290,13 @@ class RejoinBlank(Rebuild):
         status = observed.status(self._target)
         applied = index_of(status.applied) if status is not None else 0
         seconds = round(watch.waited_s, 3)
-        self.state.catch_up = CatchUp(seconds, applied, observed.lag(self._target) or 0, watch.snapshot_bytes, 0)
+        self.state.catch_up = CatchUp(
+            seconds=seconds,
+            matching=applied,
+            lag=observed.lag(self._target) or 0,
+            snapshot_bytes=watch.snapshot_bytes,
+            rearmed=0,
+        )
         role = "votes again" if observed.role(self._target) == Role.VOTER else "has caught up, and was demoted meanwhile"
         return f"node {self._target} {role}, after {human_seconds(seconds)}"
 

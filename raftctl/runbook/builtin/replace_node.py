@@ -123,7 +123,7 @@ class ReplaceNode(Runbook):
                 title=f"Replace node {old} with node {new} in one joint change",
                 rules=self._rules_to_replace,
                 do=self._replace,
-                undo=self._not_replaced,
+                undo=self._raise_if_replaced,
             ),
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
         ]
@@ -146,15 +146,15 @@ class ReplaceNode(Runbook):
     def _new_node(self, observed: Observation) -> Finding:
         new = self.params.new
         membership = observed.membership
-        known = membership.nodes.get(new)
-        is_learner_elsewhere = new in membership.learners and known != self.params.address
+        present_address = membership.nodes.get(new)
+        is_learner_elsewhere = new in membership.learners and present_address != self.params.address
         is_fit = new != self.params.old and new not in membership.voters and not is_learner_elsewhere
         if new in membership.voters:
             measured = "it is a voter"
-        elif known is None:
+        elif present_address is None:
             measured = "not a member"
         else:
-            measured = f"a learner at {known.raft}"
+            measured = f"a learner at {present_address.raft}"
         return finding("new-node", is_fit, f"node {new}: {measured}", "not a member yet, or a learner at this address")
 
     def _new_address(self, observed: Observation) -> Finding:
@@ -230,7 +230,7 @@ class ReplaceNode(Runbook):
         self.state.proof = prove_equal(run, self.params.new)
         return str(self.state.proof)
 
-    def _not_replaced(self, run: Run) -> None:
+    def _raise_if_replaced(self, run: Run) -> None:
         if reason := self.why_no_undo(run):
             raise point_of_no_return(reason)
 

@@ -53,29 +53,29 @@ class RollingReboot(RollingRestart):
 
     def _try_tools(self, run: Run, *, node: int) -> None:
         machine = SshDriver(run, node)
-        here = Path(_BOOT_ID)
+        own_boot_id_file = Path(_BOOT_ID)
         hosts = [run.host_of(member) for member in run.client.observe().membership.members]
         if hosts.count(machine.host) > 1:
             raise CtlError("command_failed", f"{machine.host} has several nodes, which a reboot would stop together")
         machine.check()
-        if here.exists() and here.read_text("ascii").strip() == _boot_id(machine):
+        if own_boot_id_file.exists() and own_boot_id_file.read_text("ascii").strip() == _boot_id(machine):
             hint = "run raftctl on another machine, or choose the other nodes with --only"
             raise CtlError("command_failed", f"raftctl itself runs on the machine of node {node}", hint=hint)
 
     def _restart(self, run: Run, *, node: int) -> str:
         machine = SshDriver(run, node)
         driver = self._driver(run, node)
-        now = _boot_id(machine)
+        boot_id = _boot_id(machine)
         if node not in self.state.boot_ids:
             self.state.engine_runs[node] = run.client.status(node).engine_run
-            self.state.boot_ids[node] = now
+            self.state.boot_ids[node] = boot_id
             run.save()
-        if now == self.state.boot_ids[node]:
+        if boot_id == self.state.boot_ids[node]:  # the machine has not rebooted yet
             if is_up(run.client, node):
                 self._hand_over(run, node)
             driver.stop()
             run.guard()
-            self._reboot(run, machine, now)
+            self._reboot(run, machine, boot_id)
         driver.start()
         wait_until_healthy(run, self.params.timeout_s)
         return f"{machine.host} has booted again, and node {node} has caught up"

@@ -3,8 +3,11 @@
 Followers come first, the leader last, after a transfer of leadership. The next node follows once the previous
 node is back and the cluster is healthy. The driver `http` restarts the engine inside the process, which reads
 node.toml again; the other drivers restart the process, which an upgrade needs. Rollback: a stopped node is
-started. After a crash: the engine run of a node is recorded before the stop. If the node has a different
-engine run later, it was restarted.
+started.
+
+Each start of a node's engine begins a new *engine run*. A node's engine run is recorded before the stop, so a
+different engine run later shows that the node was restarted, even after a crash of raftctl.
+
 Source: etcd operations guide (one member at a time, the leader last).
 """
 
@@ -72,7 +75,11 @@ class RestartState(State, kw_only=True):
     engine_runs: dict[int, EngineRun] = msgspec.field(default={}, name="life_")
 
     def quorum_stays(self, observed: Observation, node: int) -> Finding:
-        """Return the rule for stopping a node. With fewer than three voters, stopping any voter loses the quorum."""
+        """Return the rule for stopping a node.
+
+        With fewer than three voters, stopping any voter loses the quorum. That is accepted, unless the plan was
+        made for a cluster that would keep its quorum.
+        """
         is_planned = len(observed.membership.voters) < 3 and self.stops_writes is not False
         return quorum_stays(observed, node, planned=is_planned)
 
@@ -99,10 +106,10 @@ class RollingRestart(Runbook):
         order = self._order(observed)
         for node in order:
             check_driver(session, node, self.params.driver(node))
-        inside = [node for node in order if self.params.driver(node) == "http"]
+        with_http = [node for node in order if self.params.driver(node) == "http"]
         state = RestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
         on_failure = "a failure or Ctrl-C starts the stopped node, and leaves the others as they are"
-        notes = [*_what_is_reloaded(observed, inside), on_failure]
+        notes = [*_what_is_reloaded(observed, with_http), on_failure]
         return self._plan_of(observed, state, self._rules(observed, lock_holder), notes)
 
     def _order(self, observed: Observation) -> list[int]:
@@ -149,17 +156,17 @@ class RollingRestart(Runbook):
         members = observed.membership.members
         unknown = [node for node in self.params.only if node not in members]
         voters = observed.membership.voters
-        going = restart_order(observed, self.params.only)
+        to_restart = restart_order(observed, self.params.only)
         findings = [
-            finding("target-member", not unknown and bool(going), are("member", members), "all nodes are members"),
+            finding("target-member", not unknown and bool(to_restart), are("member", members), "all nodes are members"),
             one_leader(observed),
             config_settled(observed, None),
-            _settings_valid(observed, going),
+            _settings_valid(observed, to_restart),
             all_healthy(observed),
             no_other_recovering(observed, NO_NODE),
             no_lock(observed, NO_NODE, lock_holder),
         ]
-        if len(voters) < 3 and set(going) & set(voters):
+        if len(voters) < 3 and set(to_restart) & set(voters):
             measured = f"{counted(len(voters), 'voter')}: writes stop while a node is down"
             findings.append(finding("writes-go-on", False, measured, "at least 3 voters", overridable=True))
         return findings
@@ -180,13 +187,14 @@ class RollingRestart(Runbook):
 
     def _restart(self, run: Run, *, node: int) -> str:
         before = self.state.engine_runs.get(node)
-        now = status_if_up(run.client, node)
+        current = status_if_up(run.client, node)
         if before is None:
             before = self.state.engine_runs[node] = run.client.status(node).engine_run
             run.save()
-        if now is not None and not now.stopped and now.engine_run == before:
+        if current is not None and not current.stopped and current.engine_run == before:
             self._hand_over(run, node)
-        if now is None or now.stopped or now.engine_run == before:
+        # A node with a new engine run is left alone, because an earlier process of this run has restarted it.
+        if current is None or current.stopped or current.engine_run == before:
             driver = self._driver(run, node)
             driver.stop()
             driver.start()
@@ -194,9 +202,9 @@ class RollingRestart(Runbook):
         status = observed.status(node)
         if status is None or status.engine_run == before:
             raise CtlError("not_observed", f"node {node} is running, but was not restarted")
-        if left := _with_alarm(observed, [node], "settings_invalid", "settings_need_process"):
+        if problems := _with_alarm(observed, [node], "settings_invalid", "settings_need_process"):
             hint = "correct node.toml, or restart the process with --driver command, ssh, local or manual"
-            raise CtlError("not_observed", f"the engine was restarted with its old settings: {left[0]}", hint=hint)
+            raise CtlError("not_observed", f"the engine was restarted with its old settings: {problems[0]}", hint=hint)
         part = "engine" if status.engine_run.boot_count == before.boot_count else "process"
         return f"the {part} of node {node} was restarted, and has caught up"
 
@@ -220,9 +228,9 @@ class RollingRestart(Runbook):
     def receipt_lines(self, data: Mapping[str, Any]) -> list[str]:
         nodes = node_list(data["restarted"])
         parts = [f"{self.verb.title()}ed {nodes} of cluster {data['cluster']}. All members have caught up."]
-        inside = [node for node in data["restarted"] if self.params.driver(node) == "http"]
-        if inside:
-            parts.append(f"  reloaded:  node.toml of {node_list(inside)} (the processes were not restarted)")
+        with_http = [node for node in data["restarted"] if self.params.driver(node) == "http"]
+        if with_http:
+            parts.append(f"  reloaded:  node.toml of {node_list(with_http)} (the processes were not restarted)")
         return parts
 
 
@@ -271,16 +279,16 @@ def _settings_valid(observed: Observation, nodes: Sequence[int]) -> Finding:
     return finding("settings-valid", not problems, measured, "every node can start with its node.toml", hint=hint)
 
 
-def _what_is_reloaded(observed: Observation, inside: Sequence[int]) -> list[str]:
+def _what_is_reloaded(observed: Observation, with_http: Sequence[int]) -> list[str]:
     """Return which changes a restart with the driver `http` applies, and which changes it does not apply."""
-    old = [node for node in inside if (status := observed.status(node)) and not status.reads_settings_with_engine]
-    new = [node for node in inside if node not in old]
+    old = [node for node in with_http if (status := observed.status(node)) and not status.reads_settings_with_engine]
+    new = [node for node in with_http if node not in old]
     parts = []
     if new:
         parts.append(f"the driver http restarts only the engine of {node_list(new)}, which reads node.toml again")
     if old:
         parts.append(f"{node_list(old, 'runs', 'run')} version 0.1, which reads node.toml only when its process starts")
-    if inside:
+    if with_http:
         parts.append("to upgrade, restart the process with --driver command, ssh, local or manual")
     return parts
 

@@ -53,10 +53,11 @@ class Limit(Protocol):
 
 
 class Watch:
-    """The progress so far, and when to give up.
+    """Tracks the progress of a catch-up, and says when to give up.
 
-    The operator's `--timeout` counts from the start. The default counts from the node's last `Headway`, so the default
-    ends no transfer that is merely slow.
+    The wait ends in three cases: nothing has changed for `STALL_S`; the operator's `--timeout` has passed since
+    the start; or the node has come no closer to the leader (see `Headway`) for `timeout_s`. So without
+    `--timeout`, a transfer that is merely slow is never ended.
     """
 
     def __init__(self, limit: Limit) -> None:
@@ -87,6 +88,7 @@ class Watch:
 
     @property
     def still_s(self) -> float:
+        """The time since the node last made any progress."""
         return time.monotonic() - self.moved_at
 
     @property

@@ -1,8 +1,10 @@
 """Proves that a node's data is complete, by comparing the node's digest with the leader's digest at one log entry.
 
-If the node has installed the leader's database, both nodes hash that state anyway: the node when it installs
-the file, and the leader for the source check or during the transfer. Otherwise a new entry marks the state to
-compare.
+The data can be compared at one of two entries. If the node has installed the leader's database, the last entry
+of that database is tried first. Its digests cost nothing, because the node hashes the file when it installs it,
+and the leader has hashed it for the source check or during the transfer. Otherwise the leader appends a *marker
+entry*, at which each node computes a digest.
+
 Source: docs/rejoin.md.
 """
 
@@ -80,14 +82,15 @@ def prove_equal(run: Run, target: int) -> Proof:
         _check_log(run, target)
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
     for attempt in range(MARKS_MAX + 1):
+        # The first attempt is an extra one, which needs no marker entry unless the run was resumed.
         tries_installed = attempt == 0 and not run.inherited_steps
         proof = _compare_installed(run, target) if tries_installed else _compare(run, target)
         if proof is not None:
             if not proof.comparable:
                 run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
             return proof
-        if attempt:
-            again()
+        if attempt > 0:
+            again()  # renews the lock and waits a moment; `MARKS_MAX` ends the loop, not the time
     message = (
         f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
     )
@@ -108,17 +111,18 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
     observed = run.client.observe()
     status = observed.status(target)
     leader = observed.leader
+    # After the installation of a snapshot, the log is purged exactly up to that snapshot.
     if status is None or status.snapshot is None or status.snapshot != status.purged:
         return None
     if leader is None or leader.node_id == target:
         return None
     try:
-        found = digests_at(run, [leader.node_id, target], status.snapshot.index)
+        digests = digests_at(run, [leader.node_id, target], status.snapshot.index)
     except CtlError as error:
         if error.code == "lock_lost":
             raise
         return None
-    return _proof(found, target, leader.node_id, leader.node_id)
+    return _proof(digests, target, leader.node_id, leader.node_id)
 
 
 def _compare(run: Run, target: int) -> Proof | None:
@@ -128,23 +132,23 @@ def _compare(run: Run, target: int) -> Proof | None:
         mark = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
         leader = mark.log_id.node_id
         other = leader if leader != target else _furthest_voter(run.client.observe(), target)
-        found = digests_at(run, [other, target], mark.log_id.index)
+        digests = digests_at(run, [other, target], mark.log_id.index)
     except CtlError as error:
         if error.code not in LEADER_CHANGED | {"digest_not_available", "unreachable"} and not error.outcome_unknown:
             raise
         run.note(f"cannot compare the data yet, after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
-    return _proof(found, target, other, leader)
+    return _proof(digests, target, other, leader)
 
 
-def _proof(found: dict[int, DigestReply], target: int, other: int, leader: int) -> Proof:
+def _proof(digests: dict[int, DigestReply], target: int, other: int, leader: int) -> Proof:
     """Return the proof of two digests at one entry.
 
     Raises:
         CtlError: `digest_mismatch` if the digests prove that the data differs.
     """
-    of_other = found[other]
-    of_target = found[target]
+    of_other = digests[other]
+    of_target = digests[target]
     proof = Proof(of_other.index, of_other.digest, of_other.algorithm, leader=leader, compared_with=other)
     if of_other.digest == of_target.digest:
         return proof
@@ -174,20 +178,20 @@ def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, Diges
     Raises:
         CtlError: A node has no digest at that entry, or does not return the digest in time.
     """
-    found: dict[int, DigestReply] = {}
+    digests: dict[int, DigestReply] = {}
     again = run.poll(PROOF_S, every_s=0.2)
     while True:
         late: dict[int, CtlError] = {}
-        missing = [node for node in nodes if node not in found]
+        missing = [node for node in nodes if node not in digests]
         for node, reply in run.client.digests(missing, index, wait_s=DIGEST_WAIT_S).items():
             if isinstance(reply, DigestReply):
-                found[node] = reply
+                digests[node] = reply
             elif reply.code == "timed_out":
                 late[node] = reply
             else:
                 raise reply
         if not late:
-            return found
+            return digests
         observed = run.client.observe(full_timeout_for=late)
         for node in late:
             if _will_not_reach(observed, node, index or 0):

@@ -25,7 +25,7 @@ LEADER_CHANGED: Final = frozenset(
     {"not_leader", "no_leader", "no_quorum", "leadership_lost", "precondition_failed", "transfer_in_progress"}
 )
 """Errors after a change of leadership: poll again, then repeat the step."""
-_PASSING: Final = LEADER_CHANGED | {"unreachable", "change_in_progress"}
+_RETRIED: Final = LEADER_CHANGED | {"unreachable", "change_in_progress"}
 _POLL_EVERY_S: Final = 0.2
 
 
@@ -50,7 +50,7 @@ def reach(
         otherwise: The error message if the goal is not reached in time.
         told_by: The nodes whose own status shows the goal; a poll waits for them if they are slow.
         within_s: The time limit, in place of `leader_wait_s`.
-        passing: Further error codes after which `act` is repeated.
+        passing: Codes of further errors that may pass, so that `act` is repeated after them.
 
     Raises:
         CtlError: `not_observed` if the goal is not reached in time. An error of `act` is raised if a retry
@@ -92,7 +92,7 @@ def retry_on_leader_change(
             if not again():
                 raise
         except CtlError as error:
-            may_pass = error.code in _PASSING or error.code in passing or (error.outcome_unknown and error.is_transient)
+            may_pass = error.code in _RETRIED or error.code in passing or (error.outcome_unknown and error.is_transient)
             if not may_pass:
                 raise
             if error.message != last_message:

@@ -1,5 +1,9 @@
 """Requests of runbooks to the leader: transfer, new learner, barrier, permission to rejoin. If the leader
 changes, the requests are sent to the new leader.
+
+The *permission to rejoin* lets the leader accept, once, that a node comes back with a shorter log than it has
+acknowledged. The engine's API calls that loss a *revert*, and calls a node that has the permission *armed*.
+
 Source: docs/rejoin.md.
 """
 
@@ -24,7 +28,7 @@ _POLL_EVERY_S: Final = 0.05
 
 
 def leader_without(observed: Observation, target: int) -> NodeStatus:
-    """Return the leader.
+    """Return the leader, which must be another node than `target`.
 
     Raises:
         CtlError: No node leads, or the target is the leader.
@@ -47,16 +51,17 @@ class HandOver(NamedTuple):
 def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandOver:
     """Return when a node other than the target leads. A drained voter gets leadership only if no other voter can.
 
-    When this returns, the target has answered all writes that it accepted, and may be stopped or
-    removed.
+    If this call requests a transfer, it also waits until the target has answered all writes that it accepted.
+    If another node leads without that request, the target is not asked anything, because it may be down. A caller
+    that needs those answers in either case calls `wait_for_writes`.
 
     Args:
         timeout_s: The time limit for the target to apply its log.
     """
-    has_led = False
+    has_requested_transfer = False
 
     def transfer(observed: Observation) -> None:
-        nonlocal has_led
+        nonlocal has_requested_transfer
         leader = leader_of(observed)
         voters = observed.membership.voters
         heirs = [node for node, one in observed.targets.items() if node in voters and one.state == Flow.REPLICATE]
@@ -64,7 +69,7 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
             return  # a new leader has not heard from the other voters yet
         if not heirs:
             raise CtlError("target_unreachable", "no other voter can take over leadership")
-        has_led = True
+        has_requested_transfer = True
         expect = Expect(term=leader.term, leader=leader.node_id)
         run.client.transfer_leader(best_successor(observed, heirs), expect=expect, wait_s=BARRIER_WAIT_S)
 
@@ -74,7 +79,7 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
     failed_transfer = {"transfer_timed_out", "election_lost"}  # one slow disk sync of the successor is enough
     observed = reach(run, another_leads, transfer, f"node {target} is still the leader", passing=failed_transfer)
     successor = leader_of(observed)
-    if not has_led:
+    if not has_requested_transfer:
         return HandOver(None, f"node {target} is not the leader")
     wait_for_writes(run, target, timeout_s)
     return HandOver(successor.node_id, f"node {successor.node_id} leads term {successor.term}")
@@ -91,10 +96,10 @@ def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
     """
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     status = run.client.status(node)
-    taken = index_of(status.last_log)
-    while (applied := index_of(status.applied)) < min(taken, index_of(status.last_log)):
+    accepted = index_of(status.last_log)
+    while (applied := index_of(status.applied)) < min(accepted, index_of(status.last_log)):
         if not again():
-            raise CtlError("not_observed", f"node {node} has applied only {applied} of {taken} entries")
+            raise CtlError("not_observed", f"node {node} has applied only {applied} of {accepted} entries")
         status = run.client.status(node)
 
 

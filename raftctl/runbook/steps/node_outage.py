@@ -84,18 +84,18 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
     """
     if observed.leader is None:
         return ["no node leads"]
-    found = []
+    problems = []
     for node in observed.membership.members:
         if node == but:
             continue
         status = observed.status(node)
         if status is None or node in observed.down:
-            found.append(f"node {node} {observed.absence(node)}")
+            problems.append(f"node {node} {observed.absence(node)}")
         elif status.recovering is not None:
-            found.append(f"node {node} is recovering up to {status.recovering.until}")
+            problems.append(f"node {node} is recovering up to {status.recovering.until}")
         elif behind := observed.why_behind(node, CAUGHT_UP_LAG if observed.is_etcd else LAG_SMALL):
-            found.append(behind)
-    return found
+            problems.append(behind)
+    return problems
 
 
 def all_healthy(observed: Observation, *, overridable: bool = False) -> Finding:

@@ -64,24 +64,29 @@ def check_source(run: Run, target: int) -> str:
     has_unconfirmed_leader = observed.leader is not None and observed.leader.node_id not in run.sources
     if not run.sources or has_unconfirmed_leader:
         try:
-            found, equal = retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
+            result, equal = retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
         except CtlError as error:
             if error.code in {"lock_lost", *LEADER_CHANGED}:
                 raise
-            found = replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message)
+            result = replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message)
             equal = []
-        (found,) = run.overridden([found])
-        enforce([found], f"copy unconfirmed data to node {target}")
-        if found.verdict is not Verdict.OK and str(found) not in run.output.warnings:
-            run.output.warn(str(found))
-        run.sources = observed.membership.voters if found.verdict is Verdict.OVERRIDDEN else equal
-        run.state.source_check = SourceCheck(found.verdict, found.measured, round(time.monotonic() - begun, 3))
+        (result,) = run.overridden([result])
+        enforce([result], f"copy unconfirmed data to node {target}")
+        if result.verdict is not Verdict.OK and str(result) not in run.output.warnings:
+            run.output.warn(str(result))
+        # An override accepts the data of whichever voter leads.
+        run.sources = observed.membership.voters if result.verdict is Verdict.OVERRIDDEN else equal
+        run.state.source_check = SourceCheck(result.verdict, result.measured, round(time.monotonic() - begun, 3))
     assert run.state.source_check is not None
     return run.state.source_check.measured
 
 
 def source_agrees(source: int, digests: dict[int, DigestReply]) -> tuple[Finding, list[int]]:
-    """Judge the digests of undamaged voters at one position. Return the rule, and the nodes that equal `source`."""
+    """Judge the digests of undamaged voters at one position.
+
+    Return the finding, and the nodes whose digest equals that of `source`. Without any digests, the finding warns
+    that nothing could be compared.
+    """
     equal = sorted(node for node, reply in digests.items() if reply.digest == digests[source].digest)
     if source in outvoted(digests):
         measured = f"the data of the leader, node {source}, differs from that of {node_list(sorted({*digests} - {*equal}))}"
@@ -103,7 +108,7 @@ def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
     up = [node for node in observed.membership.voters if observed.is_up(node)]
     intact = [node for node in up if (status := observed.status(node)) is not None and not status.is_damaged]
     if len(intact) < 2 or not observed.quorum.reached:
-        return source_agrees(0, {})
+        return source_agrees(0, {})  # nothing can be compared, so the source does not matter
     source = leader_of(observed).node_id
     witnesses = sorted({*intact} - {source})
     for node, side in _sides_to_prepare(observed, intact, target).items():
@@ -113,10 +118,11 @@ def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
 
 
 def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
-    """Return the nodes that can save a read of their data, each with its part in the rebuild.
+    """Return the nodes to tell that a rebuild follows the comparison, each with its side: `source` or `target`.
 
-    The leader can send the very state that it reads for this comparison, unless the members change in between.
-    The target need not read its data while the other voters may form a majority.
+    Such a node can save one read of its data. As the source, the leader can send the very state that it reads for
+    this comparison, unless the members change in between. The target need not read its data while the other
+    voters may form a majority.
     """
     leader = leader_of(observed)
     voters = observed.membership.voters
@@ -135,22 +141,23 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
 def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
     """Return digests at a new entry. The nodes compute at once, and no node is awaited once a majority agrees.
 
-    Without a marker, one call must ask all nodes. The target is then left out, so that it cannot block its own repair.
+    `mark_for_digests` appends that entry. If the engine has no such entries, one call must ask all nodes. The
+    target is then left out, so that it cannot block its own repair.
     """
     if (index := run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)) is None:
         return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
-    found: dict[int, DigestReply] = {}
+    digests: dict[int, DigestReply] = {}
     needed = majority(len(observed.membership.voters))
     target_last = sorted(witnesses, key=lambda node: node == target)
     for node in (source, *target_last):
         try:
-            found |= digests_at(run, [node], index)
+            digests |= digests_at(run, [node], index)
         except CtlError as error:
             if error.code not in {"storage_failed", "fatal", "raft_stopped"}:
                 raise
-            if node == source:  # it hands over leadership
+            if node == source:  # a leader with a failed disk hands over leadership, so the caller tries again
                 raise CtlError("no_leader", f"the leader cannot read its data: {error.message}") from error
-        agreeing = [reply for reply in found.values() if reply.digest == found[source].digest]
+        agreeing = [reply for reply in digests.values() if reply.digest == digests[source].digest]
         if len(agreeing) >= needed:
             break
-    return found
+    return digests

@@ -10,6 +10,7 @@ opposite answer, to assume that the wipe happened, reports a rejoin of a node th
 
 The design: the wipe is an *order* that is valid for one run of the engine, and only the node itself
 is believed about the result.
+A wipe deletes nothing. It moves the old data aside on the node, where it is called *retired data*.
 
 1. The order is in the journal before it is sent. An order that is sent twice wipes once, and gets
    the same reply twice.
@@ -84,7 +85,7 @@ class WipeState(RebuildState, kw_only=True):
 def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Callable[[], WipeOrder]) -> str:
     """Send the wipe order. If there is no valid order, `prepare` stops the node and creates the order."""
     if state.wipe_order is not None and _has_run_since(run, target, state.wipe_order):
-        if is_seen(run, state, target):
+        if look_for_wipe(run, state, target):
             run.note(f"node {target} was wiped, and has been started since")
             return _summary(state)
         run.note(f"node {target} was started before it could be wiped")
@@ -93,22 +94,24 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
     if state.wipe_order is None:
         state.wipe_order = prepare()
     order = state.wipe_order
-    run.save()
+    run.save()  # before the order is sent, so that a resumed run knows that the node may be wiped
     try:
         state.retired_to = driver.wipe(order)
     except CtlError as error:
+        # A refusal proves that nothing was wiped only if the order was never sent before.
         is_refusal = driver.names_retired and not error.outcome_unknown and error.code != "command_failed"
-        if is_first and is_refusal:  # nothing was wiped
+        if is_first and is_refusal:
             state.wipe_order = None
             run.save()
             raise
         if error.code == "lock_lost":
             raise
-        was_wiped_anyway = _has_run_since(run, target, order) and is_seen(run, state, target)
+        was_wiped_anyway = _has_run_since(run, target, order) and look_for_wipe(run, state, target)
         if not was_wiped_anyway:
             raise
     if not driver.names_retired:
-        is_seen(run, state, target)  # a person has wiped and started the node, so the node can report where its old data is
+        # A person has wiped and started the node. The call records where the old data is.
+        look_for_wipe(run, state, target)
     return _summary(state)
 
 
@@ -133,8 +136,10 @@ def retired_since(state: WipeState, listing: RetiredList) -> list[Retired]:
     return [one for one in listing.items if one.name == PurePosixPath(state.retired_to).name or one.reason == reason]
 
 
-def is_seen(run: Run, state: WipeState, target: int) -> bool:
-    """Return whether the node shows that the order was carried out, and note where the old data is.
+def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
+    """Ask the node, and return whether it shows that the order was carried out.
+
+    If `state.retired_to` does not name the old data yet, the call sets it to what the node reports.
 
     Raises:
         CtlError: The node does not answer.
@@ -153,13 +158,13 @@ def is_seen(run: Run, state: WipeState, target: int) -> bool:
         return False
     status, listing = retry_on_leader_change(run, ask)
     name = PurePosixPath(state.retired_to).name
-    is_named = _RETIRED.fullmatch(name) is not None
+    is_named = _RETIRED.fullmatch(name) is not None  # whether the driver has said where the old data is
     if listing is None:  # a node of version 0.2 has no list of retired data, so only the output of the wipe is available
         return is_named or recovers(status, state.wipe_order)
-    found = [one.name for one in retired_since(state, listing) if one.name == name or not is_named]
-    if found and not is_named:
-        state.retired_to = found[-1]
-    return bool(found) or recovers(status, state.wipe_order)
+    matching = [one.name for one in retired_since(state, listing) if one.name == name or not is_named]
+    if matching and not is_named:
+        state.retired_to = matching[-1]
+    return bool(matching) or recovers(status, state.wipe_order)
 
 
 def check_seen(run: Run, state: WipeState, target: int) -> None:
@@ -168,7 +173,7 @@ def check_seen(run: Run, state: WipeState, target: int) -> None:
     Raises:
         CtlError: `not_observed` if the node still has its old data. An undo then leaves the data alone.
     """
-    state.wipe_seen = state.wipe_seen or is_seen(run, state, target)
+    state.wipe_seen = state.wipe_seen or look_for_wipe(run, state, target)
     if not state.wipe_seen:
         state.wipe_order = None
         state.retired_to = ""
@@ -195,6 +200,7 @@ def check_wiped(run: Run, state: WipeState, target: int) -> None:
 
 
 def recovers(status: NodeStatus, order: WipeOrder) -> bool:
+    """Return whether the node is recovering up to the barrier of this order, which proves that it was wiped."""
     return status.recovering is not None and status.recovering.until == order.recover_until
 
 
@@ -227,7 +233,7 @@ def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
     status = status_if_up(run.client, target)
     if state.recovered or status is None or not _has_run_since(run, target, order):
         return state.recovered
-    if not is_seen(run, state, target):
+    if not look_for_wipe(run, state, target):
         state.wipe_order = None
         state.retired_to = ""
         state.ran_wiped = False
@@ -265,8 +271,11 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
     assert state.wipe_order is not None
     status = status_if_up(run.client, target)
     is_down = status is None
-    may_wipe_unseen = may_wipe and driver.undoes_wipes
-    may_repeat = may_wipe_unseen if status is None else recovers(status, state.wipe_order)
+    if status is None:
+        # The node may not be wiped yet. The repeated order would then wipe it, which must be allowed and reversible.
+        may_repeat = may_wipe and driver.undoes_wipes
+    else:
+        may_repeat = recovers(status, state.wipe_order)
     if may_repeat and driver.names_retired and not state.ran_wiped:
         # If the node were started, it might catch up too far for an undo. So repeat the order, whose reply names the
         # old data.
@@ -277,9 +286,10 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
                 raise
             run.note(error.message)
     if not state.retired_to:
+        # Only the running node can tell whether it was wiped, and where its old data is.
         if is_down:
             start_for_undo(run, target, driver.start)
-        if not is_seen(run, state, target):
+        if not look_for_wipe(run, state, target):
             return False
         state.ran_wiped |= is_down
         if not state.retired_to:
@@ -308,7 +318,7 @@ def start_for_undo(run: Run, target: int, start: Callable[[], None]) -> bool:
 def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder) -> None:
     if not driver.undoes_wipes:
         raise point_of_no_return(f"the context has no command to restore the data of node {target}")
-    was_asked = state.restore_asked == state.retired_to
+    was_asked_before = state.restore_asked == state.retired_to
     state.restore_asked = state.retired_to
     run.save()
     try:
@@ -319,7 +329,7 @@ def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order
         driver.start()
         # A refusal means that the node has newer entries, or that an earlier request succeeded and its reply was
         # lost. The node's status tells which.
-        if not was_asked or recovers(run.client.status(target), order):
+        if not was_asked_before or recovers(run.client.status(target), order):
             state.restore_asked = None
             run.save()
             raise point_of_no_return(f"node {target} refuses to restore its old data: {error.message}") from error
