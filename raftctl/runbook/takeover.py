@@ -165,7 +165,7 @@ def _may_start_anew(session: Session, runbook: Runbook, fresh: Plan) -> bool:
 
 def _perhaps_in_progress(lock_rule: Finding, held: HeldLock) -> Finding:
     why = f"without a quorum, raftctl cannot tell whether run {printable(held.holder.run)} is still in progress"
-    hint = "if the run's process is gone, add --override no-lock_rule"
+    hint = "if the run's process is gone, add --override no-lock"
     return unknown(lock_rule.rule, why, lock_rule.threshold, hint=hint, overridable=True)
 
 

@@ -138,7 +138,7 @@ FAULTS = (
         4,
         "rejoin-node, move leadership",
         "a run fails if the leader changes between a poll and a request",
-        ("runbook.steps.goal", "error.code in _PASSING or", "False or"),
+        ("runbook.steps.goal", "error.code in _RETRIED or", "False or"),
     ),
     fault(
         "undo_leaves_the_engine_stopped",
@@ -177,7 +177,7 @@ FAULTS = (
         2,
         "rejoin-node, runs resume, abandon run",
         '`runs resume` says "has rejoined" of a node that was started before its wipe',
-        ("runbook.steps.wipe", "    return bool(found) or recovers(status, state.wipe_order)\n", "    return True\n"),
+        ("runbook.steps.wipe", "    return bool(matching) or recovers(status, state.wipe_order)\n", "    return True\n"),
     ),
     fault(
         "answering_is_progress",

@@ -2,8 +2,8 @@
 
 Some work is *urgent*, and must not depend on a healthy cluster: revoking or changing a credential, and starting a
 machine that replaces a dead one. So a plan leaves out the machines that fail, and a plan with urgent work postpones
-the restarts that would be unsafe. A failing machine refuses the plan if it is the first installation, an upgrade
-that cannot be completed, or the machine that should get a timer.
+the restarts that would be unsafe. Machines that fail cause a refusal only in these cases: the run would form the
+cluster, no machine is ready, a timer should go to one of them, or an upgrade could not be completed.
 
 A *stray* is a credential that the machines have, but the operator's directory lacks (`strays.py`).
 """

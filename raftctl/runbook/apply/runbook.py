@@ -1,7 +1,10 @@
 """The steps of `cluster apply`: install on all machines at once, form the cluster, restart one node at a time, and check.
 
-A rollback concerns only the node that has not come back from its restart, and never its credentials. The machines
-show what is left to do, so a repeated command makes a new plan.
+A rollback puts the previous settings and software back only on a node that did not come back from its restart.
+Credentials are never rolled back. An unfinished run is not continued: the machines show what is left to do, so a
+repeated command makes a new plan.
+
+A plan is made from a *survey*, which is a dry run of the installer on every machine (`planning.py`).
 """
 
 from __future__ import annotations
@@ -67,11 +70,13 @@ class Apply(Runbook):
         typed = Command("cluster apply", package=params.package or None, no_init=not params.may_init)
         self.command = self._folder.command(typed.with_options(**timers, keep=params.keep, revoke=params.revoke))
         self._survey: Survey | None = None
+        """The survey, if this process has made the plan. A resumed run has none."""
         self._next = NO_ADVICE
+        """The commands that the receipt suggests."""
 
     @property
     def goal(self) -> str:
-        """A run replaces every unfinished one, also one with a package that did not work."""
+        """All runs have the same goal, so that a run replaces every unfinished one, whatever its package."""
         return self.name
 
     @property
@@ -82,7 +87,7 @@ class Apply(Runbook):
         """Start anew."""
 
     def takes_lock(self, facts: Facts, observed: Observation) -> bool:
-        """Only restarts need the lock. It is also taken from an unfinished run, so that it gets released."""
+        """Return whether the run restarts nodes, or replaces an unfinished run whose lock it must release."""
         return bool(facts.get("order") or (facts.get("took_over") and observed.leader))
 
     @cached_property
@@ -91,10 +96,10 @@ class Apply(Runbook):
 
     def _digest(self) -> str:
         """Return the digest of all that may be sent, except the tokens that the run creates, keeps or revokes."""
-        own = {TIMERS[name].owner for name in self.params.timers}
+        timer_owners = {TIMERS[name].owner for name in self.params.timers}
         decided = {*self.state.kept, *self.state.revoked}
         files = [files_of(self._folder, node) | {TOKENS_FILE: ""} for node in self._folder.node_ids()]
-        tokens = [one for one in self._folder.tokens() if one.name not in own and one.id not in decided]
+        tokens = [one for one in self._folder.tokens() if one.name not in timer_owners and one.id not in decided]
         return digest_of([self._package.environment, files, tokens])
 
     def _request(self, node: int, *, with_files: bool = False, with_timers: bool = False) -> Request:
@@ -180,7 +185,9 @@ class Apply(Runbook):
             if status is not None and node in used and not report.problems:
                 add_unused(report, status.version, used[node])
         survey = Survey(self.params, self._folder, self.state, reports, errors, lost_tokens)
-        if self._digest() == digest_before:  # otherwise `same-files` refuses the run
+        # The digest leaves out revoked tokens, so it is computed again once these are known. If the files have
+        # changed during the survey, the digest stays empty, and the rule `same-files` refuses the run.
+        if self._digest() == digest_before:
             self.state.revoked = [one.id for one in survey.strays.revoked]
             self.state.digest = self._digest()
         return survey
@@ -222,7 +229,11 @@ class Apply(Runbook):
         return [finding("same-files", is_same, measured, "the files of the plan", hint=hint)]
 
     def _record_decisions(self, run: Run) -> None:
-        """Write the kept and the revoked strays into the directory. Their lines are not in the journal, which others may read."""
+        """Write the kept and the revoked strays into the directory.
+
+        The journal has only their ids, because others may read it. So a resumed run asks the machines again for
+        the lines of these tokens.
+        """
         state = self.state
         folder = self._folder
         if self._survey is not None:
@@ -341,7 +352,11 @@ class Apply(Runbook):
         return [reason for reason in reasons if reason]
 
     def _introduce_copy(self, nodes: list[int]) -> None:
-        """Let machines record that this copy has their settings, as after a pull. A failure costs only a later warning."""
+        """Tell these machines that this copy of the directory has their settings, as it does after a pull.
+
+        A later change from this copy then does not look like overwriting a colleague's settings. A failure is
+        ignored, because it only causes that needless warning.
+        """
         if nodes and self._digest() == self.state.digest:
             deliver(self.state.urls, {node: replace(self._request(node, with_files=True), wheels={}) for node in nodes})
 

@@ -56,17 +56,17 @@ def decide(
     Raises:
         CtlError: An id is not that of a stray, and its decision is not in the directory yet.
     """
-    found = strays_in(folder, reports)
+    all_strays = strays_in(folder, reports)
     recorded = revocations(folder, reports)
-    _check_ids(folder, {one.id for one in found}, recorded, keep, revoke)
+    _check_ids(folder, {one.id for one in all_strays}, recorded, keep, revoke)
     strays = Strays([], [], [])
-    for one in found:
+    for one in all_strays:
         if one.id in recorded or one.id in revoke:
             strays.revoked.append(one)
         elif one.id in keep or (_serves_timer(one, reports) and not _was_deleted(folder, one)):
-            strays.kept.append(one)
+            strays.kept.append(one)  # the token of a working timer needs no decision
         elif any(one.name == TIMERS[name].owner for name in timers):
-            strays.revoked.append(one)
+            strays.revoked.append(one)  # an earlier token of a timer that the command line names
         else:
             strays.undecided.append(one)
     return strays

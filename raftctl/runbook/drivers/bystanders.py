@@ -20,12 +20,15 @@ from raftctl.text import node_list
 
 @contextmanager
 def sparing_others(run: Run, node: int, start: Callable[[int], object]) -> Iterator[Callable[[], None]]:
-    """Watch the other members during the stop of `node`. Yield the check, which also runs however the stop ends.
+    """Watch the other members during the stop of `node`, and try to start any that falls silent.
+
+    The context manager yields the check, so that the caller can run it right after the stop command. The check
+    also runs when the block ends, even with an error.
 
     Args:
-        start: Runs the command `start` of a node. A silent member's own command is tried first, because the
-            command of `node` may reach the right machine, and start a member that did not run. If a start
-            fails, the member's machine is probably off, so nothing more is tried.
+        start: Runs the command `start` of a node. The silent member's own command is tried first. The command
+            of `node` is tried last, because it may start `node` itself, which perhaps did not run before. If a
+            start fails, the member's machine is probably off, so nothing more is tried.
 
     Raises:
         CtlError: `command_failed` if a member fell silent, even if it is back.
@@ -42,7 +45,7 @@ def sparing_others(run: Run, node: int, start: Callable[[int], object]) -> Itera
         for _ in range(POLLS_UNTIL_DOWN):
             if not (silent := silent_among(silent)):
                 return
-        watched.clear()
+        watched.clear()  # so that the check at the end of the block does not report the same members again
         message = f"{node_list(silent)} fell silent after the stop of node {node}"
         run.note(message)
         with ignoring("command_failed", "config"):

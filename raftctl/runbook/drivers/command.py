@@ -146,11 +146,11 @@ def run_words(
         for line in _lines_of(process, poll(limit_s)):
             lines.append(line.decode("utf-8", "backslashreplace").rstrip("\r"))
             report(printable(lines[-1]))
-        in_time = process.returncode is not None
+        has_ended_in_time = process.returncode is not None
     finally:
         kill(process)
     output = "\n".join(lines)
-    if not in_time:
+    if not has_ended_in_time:
         raise CtlError("command_failed", f"{where} was killed after {human_seconds(limit_s)}{last_lines(output)}")
     if process.returncode != 0:
         raise CtlError("command_failed", f"{where} failed with exit status {process.returncode}{last_lines(output)}")

@@ -62,7 +62,8 @@ class HttpDriver(Driver):
                 reply.
         """
         again = self.run.poll(self.limit_s)
-        is_lost = is_reported = False
+        was_reply_lost = False
+        is_reported = False
         while True:
             try:
                 return ask()
@@ -71,10 +72,10 @@ class HttpDriver(Driver):
                     if not is_reported:
                         is_reported = True
                         self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
-                    is_lost = is_lost or error.outcome_unknown
+                    was_reply_lost = was_reply_lost or error.outcome_unknown
                     if again():
                         continue
-                if not is_lost:
+                if not was_reply_lost:
                     raise
                 message = f"a reply of node {self.node} was lost, and repeating the request failed: {error.message}"
                 raise CtlError("reply_lost", message, hint=error.hint) from error
@@ -98,7 +99,7 @@ class LocalDriver(Driver):
         self._sandbox.restore(self.node, Path(retired).name)
 
     def start(self) -> None:
-        was_running = not self._sandbox.start(self.node)
+        was_running = not self._sandbox.start(self.node)  # `start` returns whether it has started a process
         again = self.run.poll(self.limit_s)
         while not self._is_up():
             self._sandbox.check_alive([self.node])

@@ -43,7 +43,7 @@ class ManualDriver(Driver):
 
         # A process with a stopped engine still locks the directory.
         is_gone = status_if_up(self.run.client, self.node) is None
-        self._ask(f"stop the process of node {self.node}", seen, "stop", is_so=is_gone)
+        self._ask(f"stop the process of node {self.node}", seen, "stop", is_done=is_gone)
 
     def _wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else None
@@ -51,6 +51,7 @@ class ManualDriver(Driver):
         command = EngineCommand("wipe", config="node.toml", recover_until=until, expect_boot=boot, reason=order.reason)
 
         def seen() -> bool:
+            """Return whether the node runs and recovers up to the barrier, or has booted again and recovers no more."""
             status = status_if_up(self.run.client, self.node)
             if status is None or status.stopped:
                 return False
@@ -59,7 +60,7 @@ class ManualDriver(Driver):
                 return recovering.until >= order.recover_until
             return order.engine_run is not None and status.boot_count > order.engine_run.boot_count
 
-        self._ask(f"wipe node {self.node}, then start it", seen, "start", first=command, is_so=seen())
+        self._ask(f"wipe node {self.node}, then start it", seen, "start", first=command, is_done=seen())
         return _UNNAMED
 
     def _restore(self, retired: str) -> None:
@@ -72,17 +73,19 @@ class ManualDriver(Driver):
         self._ask(f"restore the data of node {self.node} ({retired}), then start it", seen, "start", first=command)
 
     def start(self) -> None:
-        self._ask(f"start the process of node {self.node}", self._is_up, "start", is_so=self._is_up())
+        self._ask(f"start the process of node {self.node}", self._is_up, "start", is_done=self._is_up())
 
     def _ask(
-        self, what: str, seen: Callable[[], bool], verb: str, *, first: Command | None = None, is_so: bool = False
+        self, what: str, seen: Callable[[], bool], verb: str, *, first: Command | None = None, is_done: bool = False
     ) -> None:
         """Ask the person to run `first`, and then to stop or start the service. Wait until the effect is `seen`.
 
         The rules of the step are checked during the wait, unless the person only starts the node.
+
+        With `is_done`, the effect is there already, so the person is not asked.
         """
         limit = human_seconds(self.limit_s)
-        if not is_so:
+        if not is_done:
             fitted = self._site.fit(first) if first is not None else None
             self.run.output.say(Advice(f"please {what}", fitted, self._site.service(verb), f"waiting for at most {limit}"))
         is_harmless = verb == "start" and first is None

@@ -30,7 +30,9 @@ _MARK: Final = "raftctl-command-begins"
 _ESCAPES: Final = {ord(one): f"\\0{ord(one):03o}" for one in "\\\n!"}
 """The login shell may be tcsh or fish, in which single quotes do not protect these characters. `printf` restores them."""
 _UNESCAPE: Final = 'for word do word=$(printf %b. "$word"); shift; set -- "$@" "${word%.}"; done'
+"""Shell code that restores the characters of `_ESCAPES` in each argument. The dot protects trailing line ends."""
 _MARKED: Final = f'{_UNESCAPE}; echo {_MARK}; echo {_MARK} >&2; cd / && exec "$@"'
+"""Shell code that prints the mark on both streams, and then runs its arguments as the command."""
 _LOGIN_TROUBLES: Final = {
     "IDENTIFICATION HAS CHANGED": ("the host key has changed", "find out why; ssh shows how to remove the old key"),
     "Host key verification failed": ("the host key is unknown", "log in once, and compare the key's fingerprint"),

@@ -7,6 +7,7 @@ import os
 import pwd
 import shlex
 from collections.abc import Iterable
+from stat import S_IWGRP, S_IWOTH
 
 from raftctl.advice import Command
 from raftctl.config.file import DRIVERS
@@ -31,14 +32,14 @@ def check_commands_are_ours() -> None:
     """
     path = config_path()
     try:
-        found = path.stat()
+        stat = path.stat()
     except OSError:
         return  # no file, no commands
-    if found.st_uid not in {0, os.geteuid()}:
+    if stat.st_uid not in {0, os.geteuid()}:
         raise CtlError(
             "config", f"{path} belongs to another user, so its commands are not run", hint="use your own copy of the file"
         )
-    others_write = found.st_mode & 0o002 or (found.st_mode & 0o020 and not _is_private_group(found.st_gid))
+    others_write = stat.st_mode & S_IWOTH or (stat.st_mode & S_IWGRP and not _is_private_group(stat.st_gid))
     if others_write:
         fix = f"chmod go-w {shlex.quote(str(path))}"
         raise CtlError("config", f"other users can change {path}, so its commands are not run", hint=f"fix it with: {fix}")
@@ -49,11 +50,11 @@ def _is_private_group(group: int) -> bool:
     for each user.
     """
     try:
-        found = grp.getgrgid(group)
+        entry = grp.getgrgid(group)
         user = pwd.getpwuid(os.geteuid())
     except KeyError:
         return False
-    return found.gr_name == user.pw_name and set(found.gr_mem) <= {user.pw_name}
+    return entry.gr_name == user.pw_name and set(entry.gr_mem) <= {user.pw_name}
 
 
 def driver_name(session: Session, node: int, asked: str | None) -> str:
@@ -85,10 +86,10 @@ def with_driver(command: Command, names: Iterable[str]) -> Command:
     The option is omitted for the default driver. It is also omitted for several drivers, which only a context
     can name.
     """
-    name, *others = {*names} or {"http"}
-    if others or name == "http":
+    distinct = set(names)
+    if len(distinct) != 1 or distinct == {"http"}:
         return command
-    return command.with_options(driver=name)
+    return command.with_options(driver=distinct.pop())
 
 
 def check_driver(session: Session, node: int, name: str, *, wipes: bool = False) -> None:

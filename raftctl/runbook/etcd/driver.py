@@ -1,6 +1,9 @@
 """Stops, wipes, loads and starts a member of etcd: over ssh, with commands from the context, as a process or
 static pod of this machine, or by asking a person.
 
+The driver's *verbs* are `check`, `stop`, `wipe`, `load`, `restore` and `start`. A *report* is what the commands of
+`check` and `stop` print about the member's machine (`machine_report.py`).
+
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
 are observed at the member's addresses, and a member that answers with the wrong identity is stopped.
 """
@@ -98,7 +101,7 @@ class MemberDriver:
         """
 
     def try_typed(self) -> None:
-        """Let a person run `check` on a machine that raftctl does not reach, and judge its report.
+        """If a person types this member's commands, ask that person to run `check`, and judge the report.
 
         Raises:
             CtlError: `needs_operator` if no report arrives in time; `refused` as for `check_report`.
@@ -134,8 +137,11 @@ class MemberDriver:
     def stop(self, *, is_first: bool = False) -> None:
         """Check the rules of the step, stop the member, and return when it is stopped.
 
-        The first stop of a run shows whether the context's commands reach another member. The other drivers identify
-        the member before they act. After a later stop, a start would not be safe.
+        Args:
+            is_first: This is the run's first stop of the member. Commands of the context may reach another
+                member by mistake, so the other members are then watched, and one that went down is started
+                again. After a later stop, such a start would not be safe. The other drivers need no such
+                watch, because they identify the member before they act.
         """
         run = self._run
         machine = self.machine
@@ -143,10 +149,13 @@ class MemberDriver:
         members = run.session.etcd.listed_members()
 
         def start(node: int) -> None:
+            """Start a member again after the stop has hit the wrong member."""
             values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
             if node != machine.node:
-                self._run_verb(Machine(node, "command", Place.of(members[node]), None, None), "start", values)
-            elif self._report is None or self._report.name != machine.place.name:  # else the stop was not the cause
+                other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
+                self._run_verb(other, "start", values)
+            elif self._report is None or self._report.name != machine.place.name:
+                # Unless the report shows the right machine, this member's commands may be those of the stopped one.
                 self._run_verb(machine, "start", values)
 
         request = f"stop the process of {machine}, and keep it stopped"
@@ -176,7 +185,7 @@ class MemberDriver:
         """Return whether the member answers under this id. Stop the member if it answers with the wrong identity.
 
         The initial member of a cluster gets the same ids again when it starts empty, so ids alone are no
-        proof.
+        proof. A leader that has committed less than the cluster had before the run must have started empty.
 
         Raises:
             CtlError: `needs_attention` if the member has answered under a wrong id, or with an empty store.
@@ -230,7 +239,7 @@ class MemberDriver:
         if not machine.asks:
             self._until(machine.listens, self._to_start)
         if self._state.committed:
-            self.answers(machine.place.old_id)
+            self.answers(machine.place.old_id)  # stops the member and raises if it has the wrong identity
 
     @property
     def _to_start(self) -> str:
@@ -245,8 +254,9 @@ class MemberDriver:
         if machine.driver == "manual":
             self._say(f"{request} and these options: {options_to_join(machine.place.name, members)}")
         elif machine.pod is not None and not machine.is_typed:
-            self._do("check", values)
+            self._do("check", values)  # its report has the present manifest
         with contextlib.ExitStack() as stack:
+            # The `start` of a static pod reads the edited manifest from stdin, after a line with its SHA-256.
             source = None
             if self._report is not None and self._report.manifest is not None:
                 joining = self._report.manifest.joining(members)
@@ -285,11 +295,12 @@ class MemberDriver:
         if self._local is not None:
             self._local.check_runs()
 
-    def _until(self, seen: Callable[[], bool], request: str, *, polls: int = 1, guarded: bool = False) -> None:
+    def _until(self, holds: Callable[[], bool], request: str, *, polls: int = 1, guarded: bool = False) -> None:
+        """Wait until `holds` is true in `polls` polls in a row. `request` says in the error what did not happen."""
         again = self._run.poll(self._limit_s, guarded=guarded)
         in_a_row = 0
         while True:
-            in_a_row = in_a_row + 1 if seen() else 0
+            in_a_row = in_a_row + 1 if holds() else 0
             if in_a_row >= polls:
                 return
             self.check_runs()
@@ -300,6 +311,7 @@ class MemberDriver:
                 raise CtlError("not_observed", message, hint=hint)
 
     def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
+        """Carry out one verb: print its command for a person, run its command, or act on a local process."""
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
         if self.machine.asks:
             self._print(verb, values, "" if stdin is None else f" < {for_shell(str(stdin))}")

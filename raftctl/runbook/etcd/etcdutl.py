@@ -57,7 +57,7 @@ class Etcdutl(msgspec.Struct, frozen=True):
             CtlError: `command_failed` if etcdutl fails.
             OSError: The file system reports an error.
         """
-        data = archive.with_suffix("")
+        data = archive.with_suffix("")  # a temporary data directory next to the archive
         shutil.rmtree(data, ignore_errors=True)
         _run(self.program, ["snapshot", "restore", snapshot, "--data-dir", data, *options], again)
         with tarfile.open(archive, "w") as file:

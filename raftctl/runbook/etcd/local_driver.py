@@ -33,7 +33,7 @@ from raftctl.text import printable
 
 _STOP_S: Final = 15.0
 _REPLACED: Final = ("initial-cluster", "initial-cluster-state", "initial-advertise-peer-urls", "force-new-cluster")
-"""The options of a first start. The last of these options would make the member form a cluster of its own."""
+"""The options that `joining` replaces or drops. `force-new-cluster` would make the member form a cluster of its own."""
 _INSTEAD: Final = "use --driver command or manual"
 
 

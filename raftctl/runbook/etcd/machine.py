@@ -48,6 +48,7 @@ DRIVERS_WORK: Final = "drivers-work"
 _CHECK_S: Final = 20.0
 _COMMENT: Final = re.compile(r"^ *#.*\n", re.MULTILINE)
 _ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "retired", "restore": "retired"}
+"""For each verb that takes an argument, the placeholder whose value it takes."""
 
 
 class EtcdState(State, kw_only=True):
@@ -119,9 +120,9 @@ class Machine(msgspec.Struct, frozen=True):
     @property
     def how_driven(self) -> str:
         """A phrase for the plan that says who acts on the member, and where."""
-        known = self.process or self.pod
-        if known is not None and known.data_dir is not None:
-            return f"in {known.data_dir}"
+        process_or_pod = self.process or self.pod
+        if process_or_pod is not None and process_or_pod.data_dir is not None:
+            return f"in {process_or_pod.data_dir}"
         ways = {"command": "with the commands of the context", "kubeadm": "with commands that you run", "ssh": "over ssh"}
         return ways.get(self.driver, "by hand")
 
@@ -156,6 +157,7 @@ class Machine(msgspec.Struct, frozen=True):
             reported = report.manifest if report is not None else None
             return self.pod.words(verb, argument, reported, names)
         if self.driver == "ssh":
+            # The machine needs no installed scripts: `ssh.sh` gets the names and texts of the others as arguments.
             scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
             shell = ["sh", "-c", scripts.pop("ssh.sh"), "sh", *itertools.chain(*scripts.items())]
             has_data = [] if "member_id" in values else ["RAFTCTL_HAS_DATA=yes"]  # only a member that joins has a new id

@@ -83,7 +83,10 @@ def rules_before_removal(
 
 
 def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
-    """Return the number of the member that `is_meant` selects in the last poll, or 0 if there is no such member."""
+    """Return the node number of the member that `is_meant` selects in the last poll.
+
+    The result is 0 if there is no such member, so callers also use it to ask whether the member exists.
+    """
     return next((node for node, member in run.session.etcd.listed_members().items() if is_meant(member)), 0)
 
 
@@ -99,9 +102,9 @@ def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member]
 
 def why_removed_for_good(run: Run, state: ExchangeState, what: str) -> str | None:
     """Return why a run can no longer be undone, None if the old id is still a member."""
-    is_removed = "remove" in run.progress.done or (
-        run.has_begun("remove") and not any(map(state.is_old, run.session.etcd.members()))
-    )
+    is_removed = "remove" in run.progress.done
+    if not is_removed and run.has_begun("remove"):
+        is_removed = not any(state.is_old(member) for member in run.session.etcd.members())
     return f"{what} has been removed, and etcd never accepts its old data again" if is_removed else None
 
 
@@ -176,7 +179,9 @@ def await_listed(run: Run, state: ExchangeState, timeout_s: float) -> None:
     while True:
         observed = run.client.observe(full_timeout_for=ALL_NODES)
         lists = ask_each(run.session.etcd.members_known_to, [*filter(observed.runs, observed.membership.voters)])
-        behind = [node for node, found in lists.items() if isinstance(found, CtlError) or not any(map(state.is_new, found))]
+        behind = [
+            node for node, members in lists.items() if isinstance(members, CtlError) or not any(map(state.is_new, members))
+        ]
         if not behind or number_of(run, state.has_started):
             return
         if not again():
@@ -213,12 +218,12 @@ def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
             a member in `needed` sent no hash.
     """
     observed = run.client.observe(full_timeout_for=ALL_NODES)
-    found = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
-    check_allowed(found)
-    hashes = {node: reply.digest for node, reply in found.items() if isinstance(reply, DigestReply)}
+    replies = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
+    check_allowed(replies)
+    hashes = {node: reply.digest for node, reply in replies.items() if isinstance(reply, DigestReply)}
     if not hashes or not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
         raise CtlError("needs_attention", "too few members returned a hash to compare the data", hint=see("status"))
-    digest, *others = {*hashes.values()}
+    digest, *others = set(hashes.values())
     if others:
         raise CtlError("digest_mismatch", f"the members have different data: {hashes}", hint=Command("verify digest"))
     return digest, f"the data is equal on {counted(len(hashes), 'member')} (hash {digest})"

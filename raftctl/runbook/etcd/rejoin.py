@@ -122,6 +122,7 @@ class EtcdRejoin(Runbook):
         how = "with its driver"
         notes: list[str] = []
         findings = membership.rules_before_removal(session, observed, node, lock_holder)
+        # With an even number of voters, a new voter that has not started would raise the quorum, so it joins as a learner.
         state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
         if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
             place = session.etcd.place_of(node)
@@ -163,7 +164,12 @@ class EtcdRejoin(Runbook):
         driver = self.params.driver
         state = self.state
         return [
-            Step(name="preflight", title="Repeat the checks, and save a snapshot", rules=self._to_remove, do=self._prepare),
+            Step(
+                name="preflight",
+                title="Repeat the checks, and save a snapshot",
+                rules=self._rules_to_remove,
+                do=self._prepare,
+            ),
             Step(
                 name="stop",
                 title=f"Stop node {node}",
@@ -177,7 +183,7 @@ class EtcdRejoin(Runbook):
                 name="remove",
                 title=f"Remove the old id of node {node}",
                 try_tools=self._try_machine,
-                rules=self._to_remove,
+                rules=self._rules_to_remove,
                 do=lambda run: membership.remove_old(run, state),
             ),
             Step(
@@ -199,7 +205,7 @@ class EtcdRejoin(Runbook):
         if not run.has_begun("remove"):
             try_drivers(run, [self._driver(run).machine], _needs(run.client.observe(), self.node))
 
-    def _to_remove(self, run: Run, observed: Observation) -> list[Finding]:
+    def _rules_to_remove(self, run: Run, observed: Observation) -> list[Finding]:
         return rules_to_remove(run, observed, self.state.is_old)
 
     def _to_wipe(self, run: Run, _observed: Observation) -> list[Finding]:
@@ -263,7 +269,7 @@ class EtcdRejoin(Runbook):
                 driver.stop()
             what = f"move the data directory of {driver.machine} away, and also its --wal-dir if it has one"
             driver.act("wipe", f"{what} (raftctl does not wait for this)")
-        again = run.poll(_NEW_ID_S)
+        again = run.poll(_NEW_ID_S)  # a pause, so that the next step cannot give the member its old id again
         while again():
             pass
         return "you empty the directory when you start the member" if driver.machine.is_typed else ""
@@ -277,6 +283,7 @@ class EtcdRejoin(Runbook):
                 self._make_ready(run)
                 driver.join(state.new_id, self.params)
         except CtlError as error:
+            # The start has failed in a way that puts the wipe in doubt, so a resumed run stops and wipes again.
             if error.code == "needs_attention" or (error.code != "lock_lost" and not driver.machine.asks):
                 state.start_failed = True
                 state.retired = ""
@@ -292,11 +299,12 @@ class EtcdRejoin(Runbook):
         driver = self._driver(run)
         state = self.state
 
-        def has_nothing() -> bool:
-            """Return whether the new member has no data yet that must be kept.
+        def may_wipe() -> bool:
+            """Return whether the new member certainly has no data that must be kept.
 
-            A member publishes its name when it first reaches a quorum. Without a leader, a nameless member
-            may have voted.
+            A member publishes its name when it first reaches a quorum, so a nameless member has received
+            nothing. But without a leader, it may have voted in an election. It is then wiped only if a person
+            types its commands and no start has failed yet.
             """
             has_leader = run.client.observe(full_timeout_for=ALL_NODES).leader is not None
             is_nameless = bool(number_of(run, lambda member: state.is_new(member) and not member.name))
@@ -306,19 +314,20 @@ class EtcdRejoin(Runbook):
             driver.try_typed()
             state.retired = state.retired or time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime())
             run.save()
-            if has_nothing():
+            if may_wipe():
                 request = f"go to {driver.machine}: stop it, empty its directory, and start it"
                 driver.act("stop wipe", request, retired=state.retired)
             else:
                 driver.act("stop", f"go to {driver.machine}: stop it, and start it", retired=state.retired)
         elif state.start_failed and not driver.machine.asks:
             driver.stop()
-            if has_nothing():
+            if may_wipe():
                 driver.act("wipe", "")
             state.start_failed = False
             run.save()
         elif not (driver.has_stopped or driver.machine.asks or driver.machine.listens()):
-            driver.stop()  # the script of a static pod reports its manifest
+            # The member is down already. But the start of a static pod needs the manifest, which the stop reports.
+            driver.stop()
 
     def _catch_up(self, run: Run) -> str:
         _node, lag = membership.catch_up(run, self.state, self.params)

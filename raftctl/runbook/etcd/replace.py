@@ -59,8 +59,8 @@ class EtcdReplace(Runbook):
         self.command = Command("replace-node", params.old, with_=params.new)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
-        before_add = {"new-member", "members-settled", "can-add", "others-healthy", "data-agrees"}
-        return before_add if "add" in progress.begun else ()
+        only_before_add = {"new-member", "members-settled", "can-add", "others-healthy", "data-agrees"}
+        return only_before_add if "add" in progress.begun else ()
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         old = self.params.old
@@ -132,6 +132,7 @@ class EtcdReplace(Runbook):
         late = f"{state.name} was not started in time"
 
         def wait() -> Observation:
+            # A person starts the member, so there is nothing to do but wait.
             return reach(run, lambda _: bool(number_of(run, state.has_started)), lambda _: None, late, within_s=limit_s)
 
         while_progressing(run, state.new_id, self.params, wait)

@@ -42,17 +42,17 @@ class EtcdRestart(RollingRestart):
     state: EtcdRestartState
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
-        left = stopped_node_first(observed, progress, self.params.only)
-        if left is None:
+        kept = stopped_node_first(observed, progress, self.params.only)
+        if kept is None:
             return None
-        state = state_of(left.facts, EtcdRestartState)
+        state = state_of(kept.facts, EtcdRestartState)
         for node in state.order:
             place = state.members.get(node)
             report = observed.report(node)
             if place is None or report is None or report.name != place.name:
                 return None  # the members or their numbers have changed
             locate(session, state, node, self.params.drivers[node], place)
-        return msgspec.structs.replace(left, facts=facts_of(state))
+        return msgspec.structs.replace(kept, facts=facts_of(state))
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         order = self._order(observed)
@@ -110,7 +110,7 @@ class EtcdRestart(RollingRestart):
 
 
 def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder | None) -> list[Finding]:
-    # a larger quota needs a restart
+    # The alarm `nospace` is no obstacle, because raising the quota needs a restart.
     alarms = [alarm for status in observed.statuses for alarm in status.alarms if alarm.code != "nospace"]
     voters = observed.membership.voters
     findings = [

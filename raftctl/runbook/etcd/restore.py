@@ -12,6 +12,11 @@ Members that are already down are stopped first, so a machine that is off ends t
 is stopped. If the cluster had no quorum at the plan, `quorum-lost` and `snapshot-latest` are checked before each
 stop. The rules remember what any command with the same state directory has seen of the old cluster, and
 `snapshot-latest` also needs the same context.
+
+A *sighting* is a note that a URL has answered for a cluster id. While a restore is unfinished, every command on
+this machine records its sightings (`client/etcd/sightings.py`). A member is *driven* if raftctl stops and starts it
+without a person.
+
 Source: etcd's guide to disaster recovery.
 """
 
@@ -109,11 +114,17 @@ class EtcdRestore(Runbook):
             Step(
                 name="load",
                 title="Move the old data aside, and load the new data",
-                precheck=self._look,
+                precheck=self._check_old_cluster_stopped,
                 rules=self._to_load,
                 do=self._load,
             ),
-            Step(name="start", title="Start all members", precheck=self._look, rules=self._to_load, do=self._start),
+            Step(
+                name="start",
+                title="Start all members",
+                precheck=self._check_old_cluster_stopped,
+                rules=self._to_load,
+                do=self._start,
+            ),
             Step(name="prove", title="Compare the data of all members", rules=self._to_prove, do=self._prove),
         ]
 
@@ -126,10 +137,10 @@ class EtcdRestore(Runbook):
         if not run.has_begun("stop"):
             try_drivers(run, [self._driver(run, node).machine for node in self._nodes], self._needs)
 
-    def _look(self, run: Run) -> None:
+    def _check_old_cluster_stopped(self, run: Run) -> None:
         """End the run without an undo if the old cluster is back. The operator must choose which cluster to keep."""
         if self._successor(run) is None:
-            self._not_restored(run)
+            self._survey_members(run)  # raises if the old cluster is back
 
     def _to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
@@ -175,9 +186,11 @@ class EtcdRestore(Runbook):
         for one in later:
             if one.outcome != "undone" and any(record.get("step") == "stop" for record in one.records):
                 return f"run {one.run_id}"
-        ours = {self.state.old_id, self._cluster_id}
+        old_and_new = {self.state.old_id, self._cluster_id}
         strangers = self.state.strangers
-        counts = Counter(cluster for node, cluster in self._sighted(run) if cluster not in ours and node not in strangers)
+        counts = Counter(
+            cluster for node, cluster in self._sighted(run) if cluster not in old_and_new and node not in strangers
+        )
         others = [cluster for cluster, count in counts.items() if count >= majority(len(self._nodes))]
         return f"the restore that made cluster {others[0]}" if others and self.state.old_id else None
 
@@ -230,7 +243,7 @@ class EtcdRestore(Runbook):
         members = self.params.members
         driven = self._driven(run)
         running = listening(members)
-        asked = [node for node in running if node not in driven]
+        by_hand = [node for node in running if node not in driven]
 
         def stop(nodes: Iterable[int]) -> None:
             for node in nodes:
@@ -244,29 +257,30 @@ class EtcdRestore(Runbook):
                     error.add_hint(self._needs.if_unreachable if error.code == "command_failed" else "")
                     raise
 
-        for node in asked:
+        for node in by_hand:
             self._driver(run, node).try_typed()
         stop(node for node in driven if node not in running)
-        for node in asked:  # these members come first, so that the other members serve until a person has time
+        for node in by_hand:  # these members come first, so that the other members serve until a person has time
             self._act(run, node, "stop", "stop it, and keep it stopped")
-        self._await(run, "stopped", asked, lambda: [*listening({node: members[node] for node in asked})], guarded=True)
+        self._await(run, "stopped", by_hand, lambda: [*listening({node: members[node] for node in by_hand})], guarded=True)
         stop(node for node in driven if node in running)
         for _ in range(POLLS_UNTIL_DOWN):
             self._await(run, "stopped", driven, lambda: [*listening(members)])
         run.session.etcd.log_out()
-        sightings.forget(run.run_id)  # until now, the old cluster was expected to answer
+        # Until now, the old cluster was expected to answer. So drop those sightings, and begin to record anew.
+        sightings.forget(run.run_id)
         sightings.seen(run.run_id)
         return "all members are stopped"
 
     def _load(self, run: Run) -> str:
         """Load the new data, except on members that a person has started and that already serve the new cluster."""
-        waiting = self._not_restored(run) if self.state.serves else self._nodes
+        waiting = self._survey_members(run) if self.state.serves else self._nodes
         driven = self._driven(run)
         for node in driven:
             if node in waiting:
                 self._load_member(run, node)
-        asked = [node for node in self._nodes if node not in driven]
-        return f"you load the data of {node_list(asked)} in the next step" if asked else ""
+        by_hand = [node for node in self._nodes if node not in driven]
+        return f"you load the data of {node_list(by_hand)} in the next step" if by_hand else ""
 
     def _load_member(self, run: Run, node: int) -> None:
         """Load the data of one member. A second load changes nothing.
@@ -281,7 +295,7 @@ class EtcdRestore(Runbook):
         self._loaded.add(node)
 
     def _start(self, run: Run) -> str:
-        waiting = self._not_restored(run)
+        waiting = self._survey_members(run)
         driven = self._driven(run)
         self.state.initial_cluster = self._members()  # a journal of version 0.3 lacks this field
         started = [node for node in waiting if node in driven]
@@ -293,13 +307,13 @@ class EtcdRestore(Runbook):
         for node in waiting:
             if node not in driven:
                 self._act(run, node, "stop load start", "stop it, load its data, and start it")
-        self._await(run, "running with the new data", waiting, lambda: self._not_restored(run, started))
+        self._await(run, "running with the new data", waiting, lambda: self._survey_members(run, started))
         return f"all members belong to the new cluster {self._cluster_id}"
 
     def _prove(self, run: Run) -> str:
         client = run.session.etcd
         state = self.state
-        with _explaining_old_passwords(run):  # a status may need no login, so this may be the first one
+        with _explaining_old_passwords(run):  # a status needs no login, so the first login may happen only here
             self._follow(run)
             # The snapshot contains the alarms of the old members.
             clear_alarms(run, lambda member, _name: all(member != one.id for one in client.listed_members().values()))
@@ -376,6 +390,7 @@ class EtcdRestore(Runbook):
             run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
         self._is_undoing = True
+        # The members to start in the end: those that ran at the plan, and those that have returned since.
         ran = {*state.running, *self._returned(run, answering)}
 
         touched = [node for node in driven if node in state.stopping and node not in state.back]
@@ -445,6 +460,7 @@ class EtcdRestore(Runbook):
         return Needs(load_bytes=self.state.load_bytes)
 
     def _members(self, *more: Member) -> str:
+        """Return the value of --initial-cluster for the restored members and `more`."""
         return initial_cluster_of([*(self.params.members[node] for node in self._nodes), *more])
 
     def _act(self, run: Run, node: int, verbs: str, request: str = "") -> None:
@@ -463,28 +479,31 @@ class EtcdRestore(Runbook):
         return [node for node in self._nodes if not self._driver(run, node).machine.asks]
 
     def _await(
-        self, run: Run, state: str, nodes: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
+        self, run: Run, goal: str, nodes: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
     ) -> None:
-        """Wait for `nodes` until `missing` returns no node.
+        """Wait until `nodes` have reached a goal. `missing` returns those that have not, and `goal` words it: "stopped".
 
         While a person has to act, neither the time limit nor Ctrl-C undoes the run. `guarded` is as for
         `Run.poll`.
         """
         again = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded)
-        driven = {*self._driven(run)}
+        driven = set(self._driven(run))
         limit = human_seconds(self.params.timeout_s)
         resume = Command("runs resume", run.run_id)
+        pending = nodes
         try:
-            if {*nodes} - driven:
+            if not driven.issuperset(pending):
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
-            while (nodes := missing()) and again():
-                pass
+            while True:
+                pending = missing()
+                if not pending or not again():
+                    break
         except KeyboardInterrupt:
-            if {*nodes} <= driven:
+            if driven.issuperset(pending):
                 raise
-        if nodes:
-            message = f"{node_list(nodes, 'is', 'are')} not {state}"
-            if {*nodes} <= driven:
+        if pending:
+            message = f"{node_list(pending, 'is', 'are')} not {goal}"
+            if driven.issuperset(pending):
                 raise CtlError("not_observed", f"{message} after {limit}", hint=READ_THE_LOG)
             raise CtlError(AWAITS_OPERATOR, f"{message} yet", hint=TYPE_THEM)
 
@@ -513,14 +532,15 @@ class EtcdRestore(Runbook):
         return {(node, cluster) for cluster, url in seen for node, member in members if url in member.client_urls}
 
     def _note_serving(self, run: Run, clusters: Mapping[int, str]) -> None:
+        """Record that the new cluster serves, and switch the context to it, once any member has answered for it."""
         answered = {*clusters.values(), *(cluster for _node, cluster in self._sighted(run))}
         if self._cluster_id in answered and not self.state.serves:
             self.state.serves = True
             run.save()
             self._follow(run)
 
-    def _not_restored(self, run: Run, started: Sequence[int] = ()) -> list[int]:
-        """Return the members that do not answer for the new cluster, and record what the answers show.
+    def _survey_members(self, run: Run, started: Sequence[int] = ()) -> list[int]:
+        """Ask all members, record what their answers show, and return those that do not answer for the new cluster.
 
         Args:
             started: The members that this process has started with the new data.

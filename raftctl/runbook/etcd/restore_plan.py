@@ -136,8 +136,8 @@ def listening(members: Mapping[int, Member]) -> dict[int, str]:
     answer no request.
     """
     places = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
-    found = call_all(lambda place: accepts_connections(place[1], CONNECT_S), places)
-    return dict(place for place, is_open in zip(places, found, strict=True) if is_open)
+    answers = call_all(lambda place: accepts_connections(place[1], CONNECT_S), places)
+    return dict(place for place, is_open in zip(places, answers, strict=True) if is_open)
 
 
 def restores(cluster: str) -> list[RunFile]:
@@ -161,6 +161,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         members_known(observed, running, moved=params.given_up),
         left_out_stopped(listening(params.given_up)),
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
+        # Room for the archive of each member, for the directory that is being built, and for the saved snapshot.
         _has_space((size + LOG_BYTES) * (len(params.members) + 1) + size),
         *drivers_work(machines, check_machines(session, machines), Needs(load_bytes=state.load_bytes)),
         _no_other_restore(earlier),
@@ -188,18 +189,18 @@ def _first_state(
     params: EtcdRestoreParams, session: Session, observed: Observation, running: Iterable[int], earlier: Sequence[RunFile]
 ) -> EtcdRestoreState:
     """Return the state with which the run begins. `earlier` has this machine's other restores of the cluster."""
-    known = max(highest_revision(observed), session.etcd.identity.known.revision)
+    of_cluster = max(highest_revision(observed), session.etcd.identity.known.revision)
     of_file = params.file.revision if params.file else 0
     # Earlier restores count, so that restoring the same file twice gives a higher revision.
     of_earlier = [state_of(run.began.facts, EtcdRestoreState).revision for run in earlier]
-    highest = max(known, of_file, *of_earlier)
+    highest = max(of_cluster, of_file, *of_earlier)
     return EtcdRestoreState(
         cluster=session.settings.context_name or "",
         initial_cluster=initial_cluster_of(params.members[node] for node in sorted(params.members)),
         revision=highest + params.bump if params.etcdutl.bumps else 0,
         running=[*running],
         old_id=session.etcd.identity.id,
-        known_revision=known,
+        known_revision=of_cluster,
         had_quorum=observed.quorum.reached,
         token=secrets.token_hex(8),
         retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),

@@ -94,6 +94,7 @@ def own_manifest(path: Path) -> Manifest | None:
 def is_pod_of(manifest: Manifest, name: str, peer_url: str, client_url: str = "") -> bool:
     """Return whether a manifest has the member's name and one of the member's URLs."""
     options = manifest.options
+    # A manifest without peer URLs is matched by its name alone. One without client URLs matches no `client_url`.
     peers = options.get("initial-advertise-peer-urls", peer_url)
     clients = options.get("advertise-client-urls", "-")
     return options.get("name") == name and (peer_url in peers.split(",") or client_url in clients.split(","))

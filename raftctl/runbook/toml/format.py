@@ -189,6 +189,7 @@ def place_of(text: str, where: str, number: int, key: str = "") -> str:
 
 
 def _line_of(text: str, message: str) -> str:
+    """Return ", line N" for the place that an error message of msgspec names, or an empty string."""
     match = re.search(r"\$\.steps\[(\d+)\]", message)
     lines = _lines(text)
     if match is None:
@@ -336,11 +337,11 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
         "followers": members - {leader},
         "leader": {leader} if leader is not None else set(),
     }
-    found: set[int] = set()
+    nodes: set[int] = set()
     for item in step.node_items:
         text = item.format_map(values) if isinstance(item, str) else str(item)
         if text in groups:
-            found |= groups[text]
+            nodes |= groups[text]
             continue
         node = None
         with suppress(CtlError):
@@ -348,5 +349,5 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
         if node is None or node not in members:
             hint = f"{are('member', sorted(members))}; or use {', '.join(GROUPS)}"
             raise _invalid(where, f"{text!r} is not a member", hint)
-        found.add(node)
-    return sorted(found, key=lambda node: (node == leader, node))
+        nodes.add(node)
+    return sorted(nodes, key=lambda node: (node == leader, node))

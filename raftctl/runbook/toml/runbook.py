@@ -99,7 +99,7 @@ class FileRunbook(Runbook):
         """Return the rule `all-healthy` if only the node of the last started step is away."""
         if not progress.begun:
             return ()
-        node = progress.begun[-1].rpartition("-")[2]
+        node = progress.begun[-1].rpartition("-")[2]  # the name of a step ends with its node, if it has one
         are_others_healthy = node.isdecimal() and not not_healthy(observed, but=int(node))
         return {"all-healthy"} if are_others_healthy else ()
 
@@ -170,6 +170,7 @@ class FileRunbook(Runbook):
         return self.params.drivers.get(node, "http")
 
     def _values(self, cluster: str) -> dict[str, object]:
+        """Return the values of the placeholders. `{node}` is kept as it is, because it differs for each node of a step."""
         return {"cluster": cluster, "node": "{node}", **self.params.values}
 
     def _sentence(self, step: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
@@ -193,10 +194,12 @@ class FileRunbook(Runbook):
                 return f"{label}{step.do}{upto}{on}"
 
     def steps(self) -> Sequence[Step]:
-        found: list[Step] = []
+        """Return one step for each node of each entry in the file, or one step for an entry without nodes."""
+        steps: list[Step] = []
         for number, (entry, on) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
-            found += [self._step(number, entry, node) for node in ([NO_NODE] if entry.nodes is None else on)]
-        return found or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
+            nodes = [NO_NODE] if entry.nodes is None else on
+            steps += [self._step(number, entry, node) for node in nodes]
+        return steps or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
 
     def _step(self, number: int, entry: StepEntry, node: int) -> Step:
         name = f"{number}-{entry.do}"
@@ -226,9 +229,10 @@ class FileRunbook(Runbook):
     def _rules_of(self, entry: StepEntry, node: int) -> Rules | None:
         """Return the rules of a step that may stop its node.
 
-        A file may stop the cluster on purpose, and raftctl does not know what a command does. So
-        such a step is refused only if it is the first of a resumed run, when the cluster may
-        differ from what the author of the file had in mind.
+        A restart is always refused if it would cost the quorum. But raftctl does not know what a command
+        does, and a file may stop the cluster on purpose. So a command or a manual step only gets a warning,
+        unless it is the first step of a resumed run. The cluster may then differ from what the author of the
+        file had in mind.
         """
         may_stop = entry.do in {"restart", "command"} or (entry.do == "manual" and entry.until == "down")
         if node == NO_NODE or not may_stop:
