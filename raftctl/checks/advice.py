@@ -26,6 +26,7 @@ from raftctl.command_table import COMMANDS, Needs
 
 NOT_YET: Final = "that command would be refused now"
 _OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "data-agrees"})
+"""The rules about the command's own node, which are left out."""
 
 
 def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -> Advice:
@@ -38,7 +39,7 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
         if command is None:
             steps.append(Step(text))
             continue
-        is_prepared = any(earlier.command is None for earlier in steps)
+        is_prepared = any(earlier.command is None for earlier in steps)  # an earlier step is work for a person
         failed = _refusing(observed, command, run, is_prepared=is_prepared)
         # `no-lock` can be overridden, but its failure may mean that a run is in progress.
         blocking = [one for one in failed if not one.overridable or one.rule == "no-lock"]
@@ -63,18 +64,18 @@ def _refusing(observed: Observation, command: Command, run: RunSummary | None, *
         return []
     if Needs.LOCK in row.needs and run is not None and run.running:
         return [finding("no-lock", False, run.text, "no other runbook is running")]
-    found: list[Finding] = []
+    findings: list[Finding] = []
     if Needs.LEADER in row.needs:
-        found.append(has_leader(observed))
+        findings.append(has_leader(observed))
     if Needs.SETTLED in row.needs and not observed.is_etcd:
-        found.append(config_settled(observed, None))
+        findings.append(config_settled(observed, None))
     if Needs.QUORUM in row.needs and not (observed.is_etcd or is_prepared):
-        found.append(voters_have_quorum(observed, observed.membership.voters))
+        findings.append(voters_have_quorum(observed, observed.membership.voters))
     if Needs.DEFRAGMENT in row.needs:
-        found += defragment_rules(observed)
+        findings += defragment_rules(observed)
     if Needs.REJOIN in row.needs:
-        found += _rules_of_rejoin(observed, command, is_prepared=is_prepared)
-    return [one for one in found if one.verdict.refuses and one.rule not in _OF_THE_NODE]
+        findings += _rules_of_rejoin(observed, command, is_prepared=is_prepared)
+    return [one for one in findings if one.verdict.refuses and one.rule not in _OF_THE_NODE]
 
 
 def _rules_of_rejoin(observed: Observation, command: Command, *, is_prepared: bool) -> list[Finding]:

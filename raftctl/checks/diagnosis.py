@@ -73,7 +73,13 @@ class LostTimer(msgspec.Struct, frozen=True):
 
 
 class Leftovers(msgspec.Struct, frozen=True):
-    """The URLs of the removed nodes that answer, the lost timers, and the directory that has shown them."""
+    """What removed nodes have left behind.
+
+    Attributes:
+        nodes: The URLs of the removed nodes that still answer.
+        timers: The timers that ran on removed nodes.
+        folder: The certificate directory whose records have shown these leftovers.
+    """
 
     nodes: Mapping[int, str] = {}
     timers: Sequence[LostTimer] = ()

@@ -46,7 +46,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 def examine(facts: DoctorInput) -> Report:
-    """Check every rule; the worst findings come first."""
+    """Check every rule, and return the findings, the worst first."""
     rules = etcd_rules.RULES if facts.now.is_etcd else _engine_rules()
     found = [
         msgspec.structs.replace(one, rule=name, fix=workable(facts.now, one.fix, facts.run))

@@ -69,6 +69,7 @@ def _without_leader(observed: Observation) -> Diagnosis:
         return Diagnosis(Severity.BAD, f"{leaderless}, and no node could win an election", fix)
     # A voter that has moved can still ask for votes, but requests for its own vote go to its old address.
     moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
+    # So a candidate is sure to win only if it does not need the vote of any voter that has moved.
     sure = [node for node in able if node in _winners(observed, without={*moved} - {node})]
     if sure:
         evidence = f"{leaderless}; {node_list(sure)} could win an election"
@@ -116,6 +117,7 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report a quorum that the next failure would end, unless the state of some voter is in doubt."""
     observed = facts.now
     quorum = observed.quorum
     if not quorum.reached or quorum.tolerance or quorum.unknown or quorum.heard:
@@ -305,19 +307,19 @@ def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
         each = listed([f"node {node} runs {version}" for node, version in sorted(running.items())])
         hint = "deploy one version on all nodes, unless a deploy is in progress"
         yield Diagnosis(Severity.INFO, f"the nodes run different versions of the application: {each}", hint)
-    found = sorted({status.version for status in facts.now.statuses if status.version})
-    if len(found) > 1:
+    versions = sorted({status.version for status in facts.now.statuses if status.version})
+    if len(versions) > 1:
         restart = Command("rolling-restart", driver="command")
         fix = Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
         if are_services(facts):
             fix = Advice("to finish the upgrade", Command("cluster apply", package=DIR))
         elif facts.now.is_in_pods:
             fix = Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")
-        yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(found)}", fix)
-    elif found and facts.version and facts.version not in found:
-        evidence = f"raftctl has version {facts.version}, the nodes have {found[0]}"
+        yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(versions)}", fix)
+    elif versions and facts.version and facts.version not in versions:
+        evidence = f"raftctl has version {facts.version}, the nodes have {versions[0]}"
         harmless = "no action is needed during an upgrade, because consecutive versions are compatible"
-        fix = Advice(harmless, f"otherwise use version {found[0]} of raftctl")
+        fix = Advice(harmless, f"otherwise use version {versions[0]} of raftctl")
         yield Diagnosis(Severity.INFO, evidence, fix)
 
 

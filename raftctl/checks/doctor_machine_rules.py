@@ -26,7 +26,7 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.INFO, f"the timer for {timer.name} may have been on a removed node", _apply(facts))
             continue
         evidence = f"the cluster lost its timer for {timer.name} with node {timer.node}"
-        if facts.has_tokens_file and not any(facts.has_tokens_file.values()):
+        if facts.has_tokens_file and not any(facts.has_tokens_file.values()):  # this copy of the directory may be old
             doubt = "unless a colleague has moved it"
             yield Diagnosis(Severity.WARN, f"{evidence}, {doubt}", Advice("with the latest copy of the directory", fix))
         elif timer.has_token:

@@ -43,6 +43,7 @@ ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
 LOG_ENTRIES_MAX: Final = 1_000_000
 _WAIT: Final = Command("health", wait=True)
 _OF_CERTIFICATES: Final = frozenset({"certificate_expires", "certificate_expired", "tls_not_required"})
+"""Alarms whose cause the rules about TLS report."""
 _OF_INCARNATION: Final = frozenset({"node_reverted", "not_admitted", "not_added"})
 """Alarms of the leader and of the node itself when the node returned with an empty data
 directory.
@@ -149,8 +150,8 @@ def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
                 evidence = f"its data directory is from an earlier incarnation ({which})"
                 fix = for_older_copy(facts.now, status.node_id)
             # No leader would find the node at its new address.
-            if (known := facts.now.moved_from(status.node_id)) is not None:
-                evidence += f", and it advertises {status.advertised.raft} instead of {known}"
+            if (old_address := facts.now.moved_from(status.node_id)) is not None:
+                evidence += f", and it advertises {status.advertised.raft} instead of {old_address}"
                 fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
             yield Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
         elif not status.is_started and (facts.now.membership.configs or not facts.now.has_other_cluster):
@@ -168,43 +169,45 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     observed = facts.now
     leader = observed.leader
-    for node, known in sorted(observed.membership.nodes.items()):
+    for node, listed_address in sorted(observed.membership.nodes.items()):
         status = observed.status(node)
         if status is None or not observed.runs(node):
             continue
-        polls = (facts.before, observed)
-        is_cut_off = facts.has_two_polls and all(poll.absence(node) is Absence.UNREACHED for poll in polls)
+        is_cut_off = facts.has_two_polls and all(
+            poll.absence(node) is Absence.UNREACHED for poll in (facts.before, observed)
+        )
         moved = observed.moved_from(node) is not None
         if leader is not None and is_cut_off:
-            yield _cut_off(facts, leader, status, known)
+            yield _cut_off(facts, leader, status, listed_address)
         elif moved and (leader is None or leader.node_id == node):
-            evidence = f"its peers use the address {known.raft}, but it advertises {status.advertised.raft}"
+            evidence = f"its peers use the address {listed_address.raft}, but it advertises {status.advertised.raft}"
             severity = Severity.WARN if leader is None else Severity.INFO
-            yield Diagnosis(severity, evidence, _move_back(facts, known, status), node=node)
+            yield Diagnosis(severity, evidence, _move_back(facts, listed_address, status), node=node)
         elif not moved and (stale := observed.stale_url(node)) is not None:
             evidence = f"the membership lists it at {stale}, but it advertises {status.advertised.management}"
-            fix = Command("member set-address", f"{node}={known.raft},{status.advertised.management}")
+            fix = Command("member set-address", f"{node}={listed_address.raft},{status.advertised.management}")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
     yield from peer_links(facts)
 
 
-def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, known: Address) -> Diagnosis:
-    """Return the finding about a node that the leader cannot reach at `known`.
+def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, listed_address: Address) -> Diagnosis:
+    """Return the finding about a node that the leader cannot reach at `listed_address`.
 
     The evidence names every cause that was found, and the fix is for the last of them.
     """
     observed = facts.now
     node = status.node_id
-    evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {known.raft}"
-    fix: Hint = _to_check_link(facts, [leader.node_id], known.raft)
+    evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {listed_address.raft}"
+    fix: Hint = _to_check_link(facts, [leader.node_id], listed_address.raft)
     if leader.tls is not None and node in leader.tls.failures:
         failure = leader.tls.failures[node]
         evidence += f": {failure.detail}"
         fix = _after_failure(facts, node, failure)
+    # The node may have missed that the leader has moved.
     of_leader = status.membership.nodes.get(leader.node_id)
     if observed.moved_from(node) is not None:
         evidence += f"; the node advertises {status.advertised.raft}"
-        fix = _move_back(facts, known, status)
+        fix = _move_back(facts, listed_address, status)
     elif of_leader is not None and observed.listens_elsewhere(leader.node_id, of_leader.raft):
         evidence += f"; the node accepts the leader only after reaching it at its old address, {of_leader.raft}"
         if observed.moved_from(leader.node_id) is None:
@@ -214,10 +217,10 @@ def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, known: 
 
 def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report voters that cannot reach each other. Writes need only the leader's links, but elections need the others."""
-    for node, known in sorted(facts.now.membership.nodes.items()):
+    for node, listed_address in sorted(facts.now.membership.nodes.items()):
         if sources := sorted(source for source, target in facts.broken_links if target == node):
             evidence = f"{node_list(sources)} cannot reach it, so the cluster may not survive the failure of its leader"
-            fix = _to_check_link(facts, sources, known.raft)
+            fix = _to_check_link(facts, sources, listed_address.raft)
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
@@ -230,8 +233,8 @@ def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     return why.advice or Advice("to see the certificate that it presents", show)
 
 
-def _move_back(facts: DoctorInput, known: Address, status: NodeStatus) -> Advice:
-    back = f"set [listen] raft in its node.toml back to {known.raft}, and restart its process"
+def _move_back(facts: DoctorInput, listed_address: Address, status: NodeStatus) -> Advice:
+    back = f"set [listen] raft in its node.toml back to {listed_address.raft}, and restart its process"
     return Advice(back, to_move(facts.now, status).under("if it moved permanently"))
 
 
@@ -348,7 +351,9 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
     revoke = Command("trigger allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)
-    target = facts.now.replication(node)  # if the node is down, a person may be about to use the permission
+    # A node that is down may be about to use the permission. So `doctor --fix` revokes it only if no run is known,
+    # and the node is up or the permission would never expire.
+    target = facts.now.replication(node)
     never_expires = target is not None and target.revert_armed_ms_left is None
     is_forgotten = facts.run is None and (facts.now.is_up(node) or never_expires)
     return Advice("unless a rejoin is in progress on another machine", revoke.automatic() if is_forgotten else revoke)
@@ -357,10 +362,11 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         off = [f"enable_{name}" for name in status.runtime_config.switched_off]
+        # A drain is only a remark as long as another voter can start an election.
         if off == ["enable_elect"] and any(other != status.node_id for other in _campaigning(facts)):
             evidence = "is drained, and will not start an election until it restarts"
             fix = Advice("when the maintenance is over", Command("drain", status.node_id, undo=True))
-            if (known := facts.settings.get(status.node_id)) and known.settings.get("raft.enable_elect") is False:
+            if (reported := facts.settings.get(status.node_id)) and reported.settings.get("raft.enable_elect") is False:
                 evidence = "starts no election, because its node.toml has enable_elect = false"
                 restart = Command("rolling-restart", only=status.node_id)
                 fix = Advice("unless that is intended, remove the line, then", restart)
@@ -373,8 +379,8 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _campaigning(facts: DoctorInput) -> list[int]:
     """Return the voters that are up and campaign when there is no leader."""
-    up = [status for status in facts.now.statuses if status.node_id in facts.now.membership.voters]
-    return [status.node_id for status in up if status.runtime_config.enable_elect and facts.now.is_up(status.node_id)]
+    voters = [status for status in facts.now.statuses if status.node_id in facts.now.membership.voters]
+    return [status.node_id for status in voters if status.runtime_config.enable_elect and facts.now.is_up(status.node_id)]
 
 
 def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -399,8 +405,8 @@ def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report retired data, except data that a run may still need or that must be kept."""
     if facts.unfinished_runs or facts.now.absences or any(status.run for status in facts.now.statuses):
         return
-    for node, found in facts.retired.items():
-        if sizes := [one.size_bytes for one in found.items if one.kept is None]:
+    for node, listing in facts.retired.items():
+        if sizes := [one.size_bytes for one in listing.items if one.kept is None]:
             evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster no longer needs"
             yield Diagnosis(Severity.INFO, evidence, Command("retired remove", node=node), node=node)
 

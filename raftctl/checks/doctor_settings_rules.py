@@ -30,17 +30,17 @@ their own.
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report nodes whose clients differ from those of other nodes, or from those in the admin's tokens file."""
-    known = _known(facts)
-    everyone = {client for one in known.values() for client in one.clients}
+    reporting = _reported_settings(facts)
+    everyone = {client for one in reporting.values() for client in one.clients}
     outdated = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
-    lacking: dict[tuple[str, ...], list[int]] = {}
-    for node, own in known.items():
+    lacking: dict[tuple[str, ...], list[int]] = {}  # for each set of missing clients, the nodes that lack it
+    for node, own in reporting.items():
         missing = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
         if not missing:
             continue
         if not own.clients:
             evidence = "accepts every client without a token, but other nodes require one"
-            fix = Advice(_copy(facts, [node]), "set security.tokens in its node.toml")
+            fix = Advice(_to_copy_tokens(facts, [node]), "set security.tokens in its node.toml")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
             continue
         if outdated and facts.has_tokens_file.get(node):
@@ -48,9 +48,11 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
         lacking.setdefault(missing, []).append(node)
     for missing, nodes in lacking.items():
         evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
-        yield Diagnosis(Severity.WARN, evidence, _copy(facts, outdated or known))
+        yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, outdated or reporting))
 
     revoked = sorted({one.name for one in everyone - {*facts.own_clients}})
+    # Nodes that differ from the admin's file get a finding of their own if they still accept a revoked client, or if
+    # no finding above has told the operator to copy the file.
     is_partly_revoked = bool(revoked) and any(facts.has_tokens_file.values())
     if outdated and (is_partly_revoked or not lacking):
         yield _outdated_tokens(facts, outdated, revoked)
@@ -58,14 +60,15 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence[str]) -> Diagnosis:
-    """Return the finding about nodes that lack the admin's tokens file. It is only a remark if nothing shows that
-    this file is meant for the nodes.
+    """Return the finding about nodes that lack the admin's tokens file.
+
+    It is only a remark if nothing shows that this file is meant for the nodes.
     """
     is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
     evidence = f"the tokens on {node_list(nodes)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
     if is_for_nodes and revoked:
         evidence += f", and still include {listed(revoked)}"
-    return Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _copy(facts, nodes))
+    return Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _to_copy_tokens(facts, nodes))
 
 
 def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -81,9 +84,9 @@ def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
         if was_revoked:
             evidence += f"; the audit log shows that {one.name} was revoked before"
         renew = in_folder(Command("cert client", name, renew=True, role=one.role), facts.certificate_folder)
-        fix = Advice(renew, f"give {name} the new certificate and key", _copy(facts, ()))
+        fix = Advice(renew, f"give {name} the new certificate and key", _to_copy_tokens(facts, ()))
         if facts.own_clients and one not in facts.own_clients:
-            fix = _copy(facts, _known(facts))
+            fix = _to_copy_tokens(facts, _reported_settings(facts))
         yield Diagnosis(Severity.WARN if was_revoked else Severity.INFO, evidence, fix)
 
 
@@ -101,24 +104,24 @@ def _is_name_of_owner(name: str, domains: Container[str]) -> bool:
 
 
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
-    with_tokens = {node: one.clients for node, one in _known(facts).items() if one.clients}
+    with_tokens = {node: one.clients for node, one in _reported_settings(facts).items() if one.clients}
     without = [node for node, clients in with_tokens.items() if all(client.role != "admin" for client in clients)]
     if without:
         evidence = f"{node_list(without, 'has', 'have')} no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
         create = in_folder(Command("token create", "admin", NAME), facts.certificate_folder)
-        fix = Advice(_copy(facts, without), "if that file has no admin, first run", create)
+        fix = Advice(_to_copy_tokens(facts, without), "if that file has no admin, first run", create)
         yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
-    known = _known(facts)
-    if silent := [node for node in facts.settings if node not in known]:
+    reporting = _reported_settings(facts)
+    if silent := [node for node in facts.settings if node not in reporting]:
         evidence = f"the tokens and settings of {node_list(silent)} are unknown, so they were not compared"
         yield Diagnosis(Severity.INFO, evidence, "upgrade the nodes to version 0.3.0 or later")
-    shared = {name for one in known.values() for name in one.settings if name.startswith(_SHARED)}
+    shared = {name for one in reporting.values() for name in one.settings if name.startswith(_SHARED)}
     for name in sorted(shared):
         values: dict[str, list[int]] = {}
-        for node, one in known.items():
+        for node, one in reporting.items():
             if name in one.settings:
                 values.setdefault(json.dumps(one.settings[name]), []).append(node)
         if len(values) > 1:
@@ -136,11 +139,12 @@ def _to_align(facts: DoctorInput, setting: str) -> Advice:
     return Advice(write, "then", Command("rolling-restart"))
 
 
-def _known(facts: DoctorInput) -> dict[int, NodeSettings]:
+def _reported_settings(facts: DoctorInput) -> dict[int, NodeSettings]:
+    """Return the settings of the nodes whose version reports them."""
     return {node: one for node, one in facts.settings.items() if one is not None}
 
 
-def _copy(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
+def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
     by_hand = f"copy {quoted(str(facts.certificate_folder / TOKENS_FILE))} to every node"
     return to_deliver(facts, by_hand, "security.tokens", nodes)
 
@@ -148,7 +152,7 @@ def _copy(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
 def are_services(facts: DoctorInput) -> bool:
     """Return whether the shipped unit runs the nodes. Before 0.5.0, only the path of a node's tokens shows that."""
     deployments = {status.deployment for status in facts.now.statuses}
-    paths = [one.settings.get("security.tokens") for one in _known(facts).values()]
+    paths = [one.settings.get("security.tokens") for one in _reported_settings(facts).values()]
     return SHIPPED in deployments or (None in deployments and "/etc/raft/tokens" in paths)
 
 
@@ -159,7 +163,7 @@ def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[i
         by_hand: The advice for nodes that are neither services nor pods. The path that each of `nodes` reads is added.
         setting: The setting that names the file.
     """
-    paths = {node: str(path) for node, one in _known(facts).items() if (path := one.settings.get(setting))}
+    paths = {node: str(path) for node, one in _reported_settings(facts).items() if (path := one.settings.get(setting))}
     if are_services(facts):
         return Advice(in_folder(Command("cluster apply"), facts.certificate_folder))
     if facts.now.is_in_pods or any(path.startswith("/etc/raft/secret/") for path in paths.values()):

@@ -55,15 +55,15 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
         nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
         fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
         yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
-    own = [one for _status, tls in secure for one in tls.own_authorities]
+    made_by_raftctl = [one for _status, tls in secure for one in tls.own_authorities]
     for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
         if authority is None or not _is_due(authority):
             continue
-        if authority not in own:
+        if authority not in made_by_raftctl:
             reissue = "if the CA has a new name or key, issue new certificates for the nodes"
             fix = Advice(_ELSEWHERE, "then add the new CA certificate to the tls.ca file of every node", reissue)
             yield _ending(f"the CA {authority.subject}", authority, fix)
-        elif all(map(_is_due, own)):
+        elif all(map(_is_due, made_by_raftctl)):
             deliver = to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
             renew = Advice(_renewing(facts, "ca"), deliver)
             yield _ending(f"the CA {authority.subject}", authority, renew)
@@ -113,12 +113,14 @@ def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
     """Return the certificate that each node uses. For an unreachable node, return the last one that it
     presented.
     """
-    found: dict[int, Certificate] = {}
+    of_peers: dict[int, Certificate] = {}
     for _status, tls in _with_tls(facts):
         for node, certificate in tls.peers.items():
-            if node in facts.now.membership.nodes and (node not in found or found[node].not_after < certificate.not_after):
-                found[node] = certificate
-    return found | {status.node_id: tls.certificate for status, tls in _with_tls(facts)}
+            if node in facts.now.membership.nodes and (
+                node not in of_peers or of_peers[node].not_after < certificate.not_after
+            ):
+                of_peers[node] = certificate
+    return of_peers | {status.node_id: tls.certificate for status, tls in _with_tls(facts)}
 
 
 def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) -> Hint:
@@ -197,10 +199,10 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the next step from one CA of `raftctl cert` to its successor. These findings are only
     remarks.
     """
-    known = _generations(facts)
-    if len(known) < 2:
+    by_subject = _generations(facts)
+    if len(by_subject) < 2:
         return
-    latest = max(known.values(), key=lambda one: one.not_before)
+    latest = max(by_subject.values(), key=lambda one: one.not_before)
     lacking = [status.node_id for status, tls in _with_tls(facts) if latest not in tls.own_authorities]
     late = [node for node, one in sorted(known_certificates(facts).items()) if one.issuer != latest.subject]
     copy = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to"
@@ -212,7 +214,7 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
         for node in late:
             yield Diagnosis(Severity.INFO, "its certificate is from an earlier CA", _renewed(facts, node), node=node)
     else:
-        earlier = listed(sorted(known.keys() - {latest.subject}))
+        earlier = listed(sorted(by_subject.keys() - {latest.subject}))
         drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
         deliver = to_deliver(facts, f"{copy} every machine", "tls.ca")
         fix = Advice("renew the clients' certificates, too", "then", drop, deliver)

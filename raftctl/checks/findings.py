@@ -43,7 +43,7 @@ class Verdict(enum.StrEnum):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """The result of one rule."""
+    """The result of one rule. `measured` says what was found, and `threshold` says what the rule requires."""
 
     rule: str
     verdict: Verdict
@@ -89,11 +89,11 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
     Raises:
         CtlError: `usage` if the action has no such rule, or if the rule cannot be overridden.
     """
-    known = {item.rule: item for item in findings}
+    by_rule = {item.rule: item for item in findings}
     for rule in overrides:
-        if rule not in known:
-            raise usage(f"--override {rule}: this action has no such rule", f"its rules are: {', '.join(known) or 'none'}")
-        if not known[rule].overridable:
+        if rule not in by_rule:
+            raise usage(f"--override {rule}: this action has no such rule", f"its rules are: {', '.join(by_rule) or 'none'}")
+        if not by_rule[rule].overridable:
             may = ", ".join(item.rule for item in findings if item.overridable) or "none"
             raise usage(f"--override {rule}: this rule cannot be overridden", f"rules that can be overridden: {may}")
     overridden = partial(msgspec.structs.replace, verdict=Verdict.OVERRIDDEN)
@@ -129,7 +129,10 @@ def enforce(findings: Sequence[Finding], what: str) -> None:
 
 
 def _hints(failed: Sequence[Finding]) -> Hint:
-    """Return what to do about the failed rules. If any of them cannot be overridden, the others get no hint."""
+    """Return what to do about the failed rules.
+
+    If some of them cannot be overridden, only those get a hint, because an override of the others would not help.
+    """
     binding = [item for item in failed if not item.overridable]
     steps = [step for item in binding or failed for step in Advice(item.hint).steps]
     if binding or steps:

@@ -133,7 +133,7 @@ def _quorum(observed: Observation) -> Check:
 
 
 def _members(observed: Observation) -> Check:
-    nameless = [node for node in observed.nodes if node.node_id is None]
+    nameless = [node for node in observed.nodes if node.node_id is None]  # endpoints whose node id is unknown
     absent = [f"node {node_id} {_why(observed, node_id, why)}" for node_id, why in observed.absences.items()]
     absent += [f"{node.management} {_absence(node)}" for node in nameless if node.is_misplaced or not observed.knows_members]
     if absent:
@@ -181,18 +181,18 @@ def _replication(observed: Observation) -> Check:
     if leader is None:
         is_followed = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
         return _check("replication", False, f"unknown: {'the leader does not answer' if is_followed else 'no leader'}")
-    ill = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
+    faults = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
     lags: list[int] = []
     for node_id, target in observed.targets.items():
         if (fault := _replication_fault(observed, node_id, target)) is not None:
-            ill.append(f"node {node_id} {fault}")
+            faults.append(f"node {node_id} {fault}")
         else:
             lags.append(target.lag)
     lag = max(lags, default=0)
     behind = f"at most {lag} {by_count(lag, 'entry', 'entries')} behind"
-    if not ill:
+    if not faults:
         return _check("replication", True, behind)
-    return _check("replication", False, f"{listed(ill)}; the others {behind}" if lags else listed(ill))
+    return _check("replication", False, f"{listed(faults)}; the others {behind}" if lags else listed(faults))
 
 
 def _replication_fault(observed: Observation, node_id: int, target: Replication) -> str | None:
@@ -208,24 +208,26 @@ def _replication_fault(observed: Observation, node_id: int, target: Replication)
 
 
 def _recovery(observed: Observation) -> Check:
-    found = [f"node {status.node_id} is recovering" for status in observed.of_members if status.recovering is not None]
-    found += [
+    problems = [f"node {status.node_id} is recovering" for status in observed.of_members if status.recovering is not None]
+    problems += [
         f"node {status.node_id} is {status.bootstrap_state}" for status in observed.of_members if not status.is_started
     ]
-    found += [f"node {node} may rejoin with less data" for node, target in observed.targets.items() if target.revert_armed]
-    return _check("recovery", not found, listed(found) if found else "no node is recovering or blank")
+    problems += [
+        f"node {node} may rejoin with less data" for node, target in observed.targets.items() if target.revert_armed
+    ]
+    return _check("recovery", not problems, listed(problems) if problems else "no node is recovering or blank")
 
 
 def _alarms(observed: Observation) -> Check:
-    found = [
+    problems = [
         f"node {status.node_id}: {alarm.code}"
         for status in observed.of_members
         for alarm in status.alarms
         if alarm.code not in ACCEPTED_ALARMS
     ]
-    found += [f"node {status.node_id}: {status.fatal}" for status in observed.of_members if status.fatal is not None]
-    found += [f"{_name(node)}: superseded" for node in observed.nodes if node.is_superseded]
-    return _check("alarms", not found, listed(found) if found else "none")
+    problems += [f"node {status.node_id}: {status.fatal}" for status in observed.of_members if status.fatal is not None]
+    problems += [f"{_name(node)}: superseded" for node in observed.nodes if node.is_superseded]
+    return _check("alarms", not problems, listed(problems) if problems else "none")
 
 
 def _name(node: NodeReport) -> str:

@@ -55,6 +55,8 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KnownStart(msgspec.Struct, frozen=True):
+    """A start of another node that this node has recorded."""
+
     node_id: int
     incarnation: str
     boot: tuple[int, str]
@@ -155,7 +157,11 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def _states(self) -> list[LogId]:
-        """The last entry of each usable state that the log can continue."""
+        """The last entry of each usable state that the log can continue.
+
+        A *state* is what the state machine can be loaded from: the empty state, a whole snapshot, or the
+        database. The log can continue a state if it has purged no entry after that state.
+        """
         states = [BEFORE_LOG, *(snapshot.last_log_id for snapshot in self.snapshots or () if snapshot.is_whole)]
         is_intact = all(problem.part != "state_machine" for problem in self.problems)
         is_salvaged = self.skips_damaged and self.state_machine is not None and self.state_machine.is_salvageable
@@ -180,7 +186,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_whole_log(self) -> bool:
-        """Whether the log ends with the last entry that the node acknowledged."""
+        """Whether the directory has its vote, and a log that ends with the last entry that the node acknowledged."""
         if self.hard_state is None or self.hard_state.recovery is not None or self.identity.excluded:
             return False
         if self.log is not None and not self.log.is_complete:
@@ -219,8 +225,16 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Choice(msgspec.Struct, frozen=True, kw_only=True):
-    """What a recovery would do. `level_until` is when the chosen log was last up to date, or None if
-    that is unknown.
+    """What a recovery would do.
+
+    Attributes:
+        configuration: The newest membership that any survivor records.
+        chosen: The survivor whose log the new cluster continues.
+        survivors: The reports of all nodes whose data directory is left.
+        lost: The operator's reason for each node that is named in `--lost`.
+        committed: The last entry that any survivor knows to be committed.
+        level_until: When the chosen log was last up to date, or None if that is unknown.
+        loses_nothing: Whether the chosen log certainly has every acknowledged write.
     """
 
     cluster: str
@@ -250,9 +264,10 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether a committed change has certainly removed a node that a survivor once knew as a member."""
         if not all(report.has_whole_log for report in self.survivors):  # a lost entry may have added the node
             return False
-        known = [one for report in self.survivors for one in report.configurations]
-        last_committed = max((one.order for one in known if one.order <= self.committed), default=BEFORE_LOG)
-        since = [one for one in known if one.order >= last_committed]
+        configurations = [one for report in self.survivors for one in report.configurations]
+        last_committed = max((one.order for one in configurations if one.order <= self.committed), default=BEFORE_LOG)
+        # The node must be absent from the last committed configuration, and from every later one.
+        since = [one for one in configurations if one.order >= last_committed]
         return last_committed > BEFORE_LOG and all(node not in one.members for one in since)
 
     def survivor(self, node: int) -> Report | None:
@@ -337,11 +352,11 @@ def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
 
 
 def _newest_configuration(reports: Sequence[Report]) -> Configuration:
-    known = [configuration for report in reports for configuration in report.configurations]
-    return max(known, key=lambda one: (one.order, len(one.configs)))
+    configurations = [configuration for report in reports for configuration in report.configurations]
+    return max(configurations, key=lambda one: (one.order, len(one.configs)))
 
 
-def _left(config: Mapping[int, str], present: Mapping[int, str]) -> int:
+def _count_survivors(config: Mapping[int, str], present: Mapping[int, str]) -> int:
     """Return how many of these voters have survived with the incarnation that the configuration names."""
     return sum(present.get(node) == incarnation for node, incarnation in config.items())
 
@@ -351,7 +366,7 @@ def _holds_one_of_each_quorum(config: Mapping[int, str], present: Mapping[int, s
 
     If so, every acknowledged entry is in the log of some survivor.
     """
-    return _left(config, present) >= in_every_majority(len(config))
+    return _count_survivors(config, present) >= in_every_majority(len(config))
 
 
 def _fork(report: Report, chosen: Report) -> int | None:
@@ -402,10 +417,10 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
 def _majority_lost(choice: Choice) -> Finding:
     configs = choice.configuration.configs
     sound = choice.sound
-    has_quorum = bool(configs) and all(_left(config, sound) >= majority(len(config)) for config in configs)
+    has_quorum = bool(configs) and all(_count_survivors(config, sound) >= majority(len(config)) for config in configs)
     counts = []
     for config in configs:
-        left = _left(config, sound)
+        left = _count_survivors(config, sound)
         counts.append(f"{left} of {len(config)} voters {by_count(left, 'is', 'are')} left, {majority(len(config))} needed")
     measured = "; ".join(counts) or "no configuration is known"
     hint = "no recovery is needed: start the surviving nodes"

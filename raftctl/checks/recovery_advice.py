@@ -151,11 +151,16 @@ def to_readmit(membership: Membership, node: int) -> Command:
     return Command("rejoin-node", node)
 
 
-def _or_readmit(observed: Observation, node: int, back: Hint, emptied: Hint) -> Advice:
-    """Return the advice `back`, followed by how the node can rejoin empty, or by why it cannot."""
+def _or_readmit(observed: Observation, node: int, to_keep_data: Hint, to_empty: Hint) -> Advice:
+    """Return both ways back for a node: with its data, and empty. Without a quorum of the others, say why it cannot be empty.
+
+    Args:
+        to_keep_data: How the node returns with its data directory.
+        to_empty: How the node gets an empty directory, after which it is readmitted.
+    """
     if not has_quorum_without(observed, node):
-        return Advice(back, _NO_QUORUM)
-    return Advice(back, emptied, "then", to_readmit(observed.membership, node))
+        return Advice(to_keep_data, _NO_QUORUM)
+    return Advice(to_keep_data, to_empty, "then", to_readmit(observed.membership, node))
 
 
 def for_missing_directory(observed: Observation, node: int) -> Advice:
@@ -181,8 +186,10 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     status = observed.status(node)
     if node not in observed.membership.voters or status is None:
         return Advice(emptied, "then", readmit)
-    # Without an alarm, a person may have wiped the node by hand, and its vote is kept.
-    return Advice(readmit.automatic() if status.recovering is None or status.is_older_copy else readmit)
+    # A recovering node without the alarm `older_copy` may have been wiped by hand, and then still has its vote. A
+    # person must decide in that case.
+    has_certainly_lost_vote = status.recovering is None or status.is_older_copy
+    return Advice(readmit.automatic() if has_certainly_lost_vote else readmit)
 
 
 def for_new_incarnation(observed: Observation, node: int) -> Advice:
@@ -326,7 +333,8 @@ def _start_with_old_data(nodes: list[int]) -> str:
 
 def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     """Return how a voter that answers and has its data directory can count towards the quorum again.
-    `doctor` may have no separate finding about the voter, because the finding about a run replaces it.
+
+    The advice is complete in itself, because `doctor` may show a finding about a run in place of the voter's own.
     """
     node = status.node_id
     why = observed.absence(status.node_id)

@@ -46,7 +46,7 @@ _SPACE_LATER: Final = finding("space", True, "unknown until the node starts", "e
 def rejoin_rules(
     observed: Observation, target: int, lock_holder: LockHolder | None, *, discards: bool = False
 ) -> list[Finding]:
-    """Return the rules of a rejoin that keeps the vote, in the order of the table.
+    """Return the rules of a rejoin that keeps the vote. `identity` comes first, which `Rejoin.plan` relies on.
 
     Args:
         lock_holder: The run that holds the cluster's lock, if any.
@@ -185,7 +185,8 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     up = {*observed.up_without(target)}
     is_spare = all(len(up & {*voters}) >= majority(len(voters)) for voters in observed.membership.configs)
     count = len(observed.membership.voters)
-    # A plan stops writes only with such voter counts; with any other count, the voters have changed.
+    # Stopping one voter of a healthy cluster can cost the quorum only with such voter counts. With any other count,
+    # the voters have changed since the plan, whose consent then no longer applies.
     is_planned = planned and (count < 3 or count % 2 == 0)
     holds = is_spare or is_planned or not _may_count(observed, target)
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))

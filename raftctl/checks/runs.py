@@ -23,8 +23,9 @@ _OF_ITS_NODES: Final = frozenset(
     {"answers", "engine", "life", "links", "recovering", "lag", "needs-snapshot", "applying", "armed", "timers"}
     | {"strangers", "members"}
 )
+"""Rules of `doctor` that the steps of a run break for a while on the nodes that the run works on."""
 _OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"})
-"""Rules of `doctor` that the steps of a run break for a while."""
+"""Rules of `doctor` about the whole cluster that the steps of a run break for a while."""
 _FINISHED_ALONE: Final = frozenset({"rejoin-node", "rolling-restart", "drain"})
 _RULE: Final = "unfinished-runs"
 _LOCK_S_MAX: Final = TTL_S + 2 * CLOCK_SKEW_S
@@ -46,6 +47,7 @@ def command_of(recorded: str) -> Command | str:
         program, *words = shlex.split(text)
     except ValueError:
         return text
+    # The name of a command has two words, as in `cluster apply`, or one. With 0, the command is unknown.
     name_words = next((count for count in (2, 1) if " ".join(words[:count]) in COMMANDS), 0)
     if program != "raftctl" or not name_words or words[-1] == "--set":
         return text
@@ -109,13 +111,13 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     run = facts.run
     if run is None:
         return list(found)
-    own = [one for one in found if _is_about(run, one) or _is_step(facts, run, one)]
-    others = [one for one in found if one not in own]
+    caused_by_run = [one for one in found if _is_about(run, one) or _is_step(facts, run, one)]
+    others = [one for one in found if one not in caused_by_run]
     if not _is_interrupted(facts, run):
         # No fix is automatic, as the run may need the cluster as it is.
         by_hand = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
         return [_in_progress(run, run_line(run, facts.now), facts.lock_left_s), *by_hand]
-    interrupted = _interrupted(facts, run, own)
+    interrupted = _interrupted(facts, run, caused_by_run)
     return [*others, interrupted] if _needs_quorum_first(facts, run) else [interrupted, *others]
 
 
@@ -137,10 +139,10 @@ def _needs_quorum_first(facts: DoctorInput, run: RunSummary) -> bool:
     return not has_journal and facts.now.quorum.is_lost and not _only_its_nodes_are_absent(facts.now, run)
 
 
-def _interrupted(facts: DoctorInput, run: RunSummary, own: Sequence[Diagnosis]) -> Diagnosis:
-    """Return the finding about an interrupted run, which replaces the findings `own`."""
-    is_harmful = any(one.severity is Severity.BAD for one in own)
-    unanswered = [one.node for one in own if one.rule == "answers"]
+def _interrupted(facts: DoctorInput, run: RunSummary, caused_by_run: Sequence[Diagnosis]) -> Diagnosis:
+    """Return the finding about an interrupted run, which replaces the findings `caused_by_run`."""
+    is_harmful = any(one.severity is Severity.BAD for one in caused_by_run)
+    unanswered = [one.node for one in caused_by_run if one.rule == "answers"]
     silent = [node for node in unanswered if node is not None and node in run.nodes]
 
     from_journal = facts.unfinished_runs.get(run.id)

@@ -174,7 +174,10 @@ def _not_recovering(status: NodeStatus) -> Finding:
 
 
 def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
-    """Return the rules of a forced election, which deposes no leader for a node that is known to be unable to win."""
+    """Return the rules of a forced election.
+
+    They keep the election from deposing a working leader for a node that is known to be unable to win.
+    """
     node = status.node_id
     waits = bool(why_catching_up(observed, node))
     findings = [*elect_rules(observed, node, waits=waits), *_damage_warning(observed, node)]

@@ -32,8 +32,8 @@ def misplaced(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None 
         statuses: The status at each URL, with the endpoints in their configured order.
         meant: The name and the id of the expected cluster, if they are known. The name may be empty.
     """
-    found = _of_other_clusters(statuses, meant)
-    return found | _with_the_id_of_another({url: status for url, status in statuses.items() if url not in found})
+    foreign = _of_other_clusters(statuses, meant)
+    return foreign | _with_the_id_of_another({url: status for url, status in statuses.items() if url not in foreign})
 
 
 def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None) -> dict[str, CtlError]:
@@ -48,18 +48,18 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
     name, cluster_id = meant or formed.most_common(1)[0][0]
     name = name or next((status.cluster for status in statuses.values() if status.cluster_id == cluster_id), "")
     is_reached = any(status.cluster_id == cluster_id for status in statuses.values())
-    found: dict[str, CtlError] = {}
+    errors: dict[str, CtlError] = {}
     for url, status in statuses.items():
         mismatch = _mismatch(status, name, cluster_id)
         if not mismatch:
             continue
         if superseded := next((alarm for alarm in status.alarms if alarm.code == "superseded"), None):
             message = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
-            found[url] = SupersededError("other_cluster", message, hint=superseded.advice)
+            errors[url] = SupersededError("other_cluster", message, hint=superseded.advice)
         else:
             hint = _remedy(url, status, name, cluster_id if is_reached else None)
-            found[url] = CtlError("other_cluster", mismatch, hint=hint)
-    return found
+            errors[url] = CtlError("other_cluster", mismatch, hint=hint)
+    return errors
 
 
 def _mismatch(status: NodeStatus, name: str, cluster_id: str) -> str:
@@ -118,7 +118,7 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
         """
         return not _is_member(membership, statuses[url]), homes.get(url) != statuses[url].node_id
 
-    found: dict[str, CtlError] = {}
+    errors: dict[str, CtlError] = {}
     accepted: dict[int, str] = {}
     unused_id = max([*membership.nodes, *(status.node_id for status in statuses.values())], default=0) + 1
     for url in sorted(statuses, key=rank):
@@ -135,8 +135,8 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
             accepted[node] = url
             continue
         right_id = expected if expected != node else unused_id
-        found[url] = CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {right_id}")
-    return found
+        errors[url] = CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {right_id}")
+    return errors
 
 
 def _membership(statuses: Mapping[str, NodeStatus]) -> Membership:

@@ -1,6 +1,7 @@
 """Tells whether a node that catches up gets closer to the leader.
 
-Moving is not enough. A transfer that starts over again and again moves for ever, and so does a node that writers outrun.
+Progress alone is not enough. A transfer that keeps starting over makes progress for ever, and so does a node that
+is slower than the writes to the cluster.
 """
 
 from __future__ import annotations
@@ -30,17 +31,17 @@ class Headway:
 
 def _positions(observed: Observation, node: int) -> dict[str, float]:
     """Return how far a node is in each phase that it has begun. A higher number is closer to the end."""
-    found: dict[str, float] = {}
+    positions: dict[str, float] = {}
     replication = observed.replication(node)
     if replication is not None and replication.snapshot_size_bytes:
-        found["sent"] = replication.snapshot_sent_bytes / replication.snapshot_size_bytes
+        positions["sent"] = replication.snapshot_sent_bytes / replication.snapshot_size_bytes
     if (lag := observed.lag(node)) is not None:
-        found["stored"] = -lag
+        positions["stored"] = -lag
     status = observed.status(node)
     if status is None:
-        return found
+        return positions
     if status.restoring is not None and status.restoring.size_bytes:
-        found["installed"] = status.restoring.restored_bytes / status.restoring.size_bytes
+        positions["installed"] = status.restoring.restored_bytes / status.restoring.size_bytes
     if index_of(status.applied) and observed.leader is not None:
-        found["applied"] = index_of(status.applied) - index_of(observed.leader.last_log)
-    return found
+        positions["applied"] = index_of(status.applied) - index_of(observed.leader.last_log)
+    return positions

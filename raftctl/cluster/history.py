@@ -30,6 +30,7 @@ KINDS: Final = ("election", "members", "action", "start")
 MARK: Final = " # "
 """Separates a typed command from the id of its invocation."""
 _AGREED: Final = frozenset({"leader_elected", "leader_changed", "membership_committed"})
+"""The events that all nodes record, and that have a place in the log: elections and changes of members."""
 _ON_ONE_NODE: Final = ("/snapshot", "/purge-log", "/runtime-config")
 """The requests whose command line may not say on which nodes the command acts."""
 _CAUSES: Final = {
@@ -50,11 +51,16 @@ _NAMES: Final = {
     "backup-stream": "backup save",
 }
 _DEFAULTS: Final = (("abort", False), ("stale", False))
+"""Fields of a request that are not shown if they have this value."""
 _UNSHOWN: Final = frozenset({"expect", "expect_life", "expect_engine_run", "confirm_node", "confirm_cluster", "reason"})
 
 
 class _Line(msgspec.Struct, frozen=True):
-    """The fields of an audit log line that raftctl uses."""
+    """The fields of an audit log line that raftctl uses.
+
+    A request has two lines with the same `id`, whose `event` is `begin` and `end`. Each kind of line has only
+    some of the fields. In an election, `before` is the previous leader.
+    """
 
     at: str
     node: int
@@ -157,11 +163,12 @@ def _agreed_events(lines: Sequence[_Line], requests: Sequence[_Request]) -> list
     events = []
     for line in _agreed(lines):
         if line.index:  # an election has no index
+            # The change belongs to a request that was in progress on the same node at that time.
             during = [begin for begin, end in changes if begin.node == line.node and begin.at <= line.at <= end.at]
-            events.append(_by(_members(line), during[-1] if during else None))
+            events.append(_with_operator(_members(line), during[-1] if during else None))
         else:
             may_be_requested = line.cause in {"transfer", "requested", ""}
-            events.append(_by(_election(line), elections.get(line.term) if may_be_requested else None))
+            events.append(_with_operator(_election(line), elections.get(line.term) if may_be_requested else None))
     return events
 
 
@@ -170,12 +177,12 @@ def _requested_terms(done: Iterable[tuple[_Line, _Line]]) -> dict[int, _Line]:
 
     An election is requested at one node and may be won by another, so the term in the reply links the two.
     """
-    found: dict[int, _Line] = {}
+    first_requests: dict[int, _Line] = {}
     for begin, end in done:
         term = end.effective.get("term")
         if begin.path.endswith(("/elect", "/transfer-leader")) and isinstance(term, int):
-            found.setdefault(term, begin)
-    return found
+            first_requests.setdefault(term, begin)
+    return first_requests
 
 
 def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
@@ -192,6 +199,7 @@ def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
 def _agreed(lines: Sequence[_Line]) -> list[_Line]:
     """Return one line for each election and change of members, in the order of the log."""
     agreed: dict[tuple[int, int], _Line] = {}
+    # The first line of an event counts, so the leader's own lines are sorted to the front.
     for line in sorted(lines, key=lambda line: (line.node != line.leader, line.at)):
         if line.event in _AGREED:
             agreed.setdefault((line.term, line.index), line)
@@ -204,17 +212,23 @@ def clock_conflicts(logs: Iterable[Iterable[Mapping[str, object]]], tolerance_s:
     Times are compared within the log of one node, from one leader's record to the next leader's record, and
     from a leader's record to a follower's record. A follower may record an event late, which is no conflict.
     """
-    own = [list(_readable(log)) for log in logs]
-    seen = [line for log in own for line in log if line.event in _AGREED]
-    of_leaders = {(line.term, line.index): line for line in _agreed(seen) if line.node == line.leader}
-    pairs = [pair for log in (*own, of_leaders.values()) for pair in itertools.pairwise(log)]
-    pairs += [(first, line) for line in seen if (first := of_leaders.get((line.term, line.index)))]
-    found = []
+    of_nodes = [list(_readable(log)) for log in logs]
+    agreed = [line for log in of_nodes for line in log if line.event in _AGREED]
+    of_leaders = {(line.term, line.index): line for line in _agreed(agreed) if line.node == line.leader}
+
+    # In each pair, the first line is known to have been written before the second.
+    pairs = [pair for log in of_nodes for pair in itertools.pairwise(log)]
+    pairs += itertools.pairwise(of_leaders.values())
+    for line in agreed:
+        if of_leader := of_leaders.get((line.term, line.index)):
+            pairs.append((of_leader, line))
+
+    conflicts = []
     for earlier, later in pairs:
         with suppress(ValueError, TypeError):  # the line was edited
             if (datetime.fromisoformat(earlier.at) - datetime.fromisoformat(later.at)).total_seconds() > tolerance_s:
-                found.append(ClockConflict(earlier.at, earlier.node, later.at, later.node))
-    return list(dict.fromkeys(found))
+                conflicts.append(ClockConflict(earlier.at, earlier.node, later.at, later.node))
+    return list(dict.fromkeys(conflicts))
 
 
 def revoked_names(logs: Iterable[Iterable[Mapping[str, object]]]) -> frozenset[str]:
@@ -245,7 +259,7 @@ def _readable(log: Iterable[Mapping[str, object]]) -> Iterator[_Line]:
             yield msgspec.convert(raw, _Line)
 
 
-def _by(event: Event, asked: _Line | None) -> Event:
+def _with_operator(event: Event, asked: _Line | None) -> Event:
     """Return the event with the operator who asked for it.
 
     The name of a token is preferred, because the node has verified it. The user name is only what raftctl
@@ -269,8 +283,8 @@ def _members(line: _Line) -> Event:
     changes = {
         "added as learner": set(line.learners) - before,
         "promoted": set(line.voters) - set(line.voters_before),
-        "demoted": set(line.learners) & set(line.voters_before) - set(line.voters),
-        "began to catch up with a new data directory": set(line.learners) & set(line.voters) - set(line.learners_before),
+        "demoted": (set(line.learners) & set(line.voters_before)) - set(line.voters),
+        "began to catch up with a new data directory": (set(line.learners) & set(line.voters)) - set(line.learners_before),
         "removed": before - now,
         "given a new address": line.moved,
         "admitted with a new data directory": line.readmitted,
@@ -293,7 +307,7 @@ def _action(requests: Sequence[_Request]) -> Event:
     served = [one for one in requests if one.end is None or one.end.code != "not_leader"] or requests
     outcomes = {(begin.path, begin.node): _outcome(end) for begin, end in served}
     failures = [outcome for outcome in outcomes.values() if outcome not in {"done", "accepted"}]
-    outcome = (failures or [*outcomes.values()])[-1]
+    outcome = failures[-1] if failures else list(outcomes.values())[-1]
 
     typed = first.command.rpartition(MARK)[0] or first.command
     is_step = bool(first.run) and MARK in first.command
@@ -301,9 +315,8 @@ def _action(requests: Sequence[_Request]) -> Event:
     if what == typed and first.path.endswith(_ON_ONE_NODE) and "--node" not in typed.split():
         what += f" on {node_list(sorted({node for _path, node in outcomes}))}"
     command = typed if is_step else None
-    return _by(
-        Event(at=first.at, kind="action", node=served[0].begin.node, what=what, outcome=outcome, command=command), first
-    )
+    event = Event(at=first.at, kind="action", node=served[0].begin.node, what=what, outcome=outcome, command=command)
+    return _with_operator(event, first)
 
 
 def _outcome(end: _Line | None) -> str:
@@ -338,12 +351,15 @@ def _local_events(lines: Iterable[_Line]) -> Iterator[Event]:
             yield Event(at=line.at, kind="start", node=line.node, what=f"node {line.node} started, version {line.version}")
         elif line.event == "command":
             what = f"raft-engine {line.command} on stopped node {line.node}"
-            yield _by(Event(at=line.at, kind="action", node=line.node, what=what, outcome="done"), line)
+            yield _with_operator(Event(at=line.at, kind="action", node=line.node, what=what, outcome="done"), line)
 
 
 def _changes_of_access(lines: Iterable[_Line]) -> Iterator[Event]:
-    """Yield one event for the nodes that loaded the same change of their files."""
-    copies: dict[str, list[list[_Line]]] = {}  # a node that loads the same change again begins a new round
+    """Yield one event for the nodes that loaded the same change of their files.
+
+    The lines of one change form a *round*. If a node loads the same change again, a new round begins.
+    """
+    copies: dict[str, list[list[_Line]]] = {}  # the rounds of each change
     for line in lines:
         if line.event == "access":
             changes = {"granted": line.granted, "revoked": line.revoked, "refused the certificate": line.refuse}

@@ -46,7 +46,13 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Membership(msgspec.Struct, frozen=True, kw_only=True):
-    """One voter set, or two during a membership change."""
+    """The members of a cluster.
+
+    Attributes:
+        configs: One voter set, or two during a membership change.
+        incarnations: The incarnation of each member. There are two, the old one first, while a member is replaced
+            by a new incarnation.
+    """
 
     configs: tuple[tuple[int, ...], ...] = ()
     learners: tuple[int, ...] = ()
@@ -78,12 +84,18 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Recovery(msgspec.Struct, frozen=True):
+    """The state of a wiped node that has yet to receive the entries up to `until`."""
+
     until: LogId | None = None
     reason: str = ""
 
 
 class Replication(msgspec.Struct, frozen=True, kw_only=True):
-    """The replication to one node, as the leader reports it."""
+    """The replication to one node, as the leader reports it.
+
+    `matching` is the last entry that the node is known to hold. `revert_armed` says that the node has the
+    permission to rejoin once with less data.
+    """
 
     matching: LogId | None = None
     lag: int = 0
@@ -281,7 +293,10 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def positions(self) -> dict[int, int]:
-        """For each member, the last entry that does not wait for it according to this leader."""
+        """For each member, the index up to which it has done its work, according to this leader.
+
+        Later entries are waiting for that member, which is how a stall is detected.
+        """
         own = own_position(index_of(self.last_log), index_of(self.committed), index_of(self.applied))
         return {node: index_of(target.matching) for node, target in (self.replication or {}).items()} | {self.node_id: own}
 

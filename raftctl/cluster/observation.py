@@ -213,6 +213,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         leader = max(leaders, key=lambda status: status.term, default=None)
         if leader is None:
             return None
+        # A node that follows another node in a later term shows that this leader was deposed.
         followed = [status for status in self.statuses if status.term > leader.term and status.leader is not None]
         return leader if all(status.leader == leader.node_id for status in followed) else None
 
@@ -232,8 +233,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         A follower forgets its leader after an election timeout. So the leader has just failed, or only the
         leader's endpoint is unreachable.
         """
-        followed = {status.leader for status in self.statuses if status.state == State.FOLLOWER and status.term == self.term}
-        return next((node_id for node_id in followed if node_id is not None and self.status(node_id) is None), None)
+        named_leaders = {
+            status.leader for status in self.statuses if status.state == State.FOLLOWER and status.term == self.term
+        }
+        return next((node_id for node_id in named_leaders if node_id is not None and self.status(node_id) is None), None)
 
     @property
     def doubt_of_lost_leader(self) -> str:
@@ -318,8 +321,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def stall(self, node_id: int) -> str:
         """Return why a member makes no progress, as the text that follows its name, or an empty string.
 
-        A new leader measures from zero, so a follower that reports a stalled disk is stalled as soon as an
-        entry waits for it. The alarm alone is not enough: the file that hangs may be one that no write needs.
+        A member is stalled if the leader reports that. But a new leader needs time to measure a stall. So a
+        follower that reports a stalled disk counts as stalled as soon as an entry waits for it. The alarm alone
+        is not enough: the file that hangs may be one that no write needs.
         """
         leader = self.leader
         if leader is None:
@@ -346,7 +350,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def set_aside(self) -> SetAside | None:
-        """The attributes whose changes are discarded. A node that is cut off may report a deploy that has ended."""
+        """The attributes of a replicated class whose changes are discarded during a deploy.
+
+        Nodes that have a leader are believed first, because a node that is cut off may report a deploy that has ended.
+        """
         current = [status for status in self.of_members if status.leader is not None] or self.of_members
         reports = [status.set_aside for status in current if status.set_aside]
         return max(reports, key=lambda report: len(report.attributes), default=None)
@@ -407,8 +414,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def moved_from(self, node_id: int) -> str | None:
         """Return the raft address that the node's peers use, if the node itself advertises a different address."""
-        known = self.membership.nodes.get(node_id)
-        return known.raft if known is not None and self.listens_elsewhere(node_id, known.raft) else None
+        address = self.membership.nodes.get(node_id)
+        return address.raft if address is not None and self.listens_elsewhere(node_id, address.raft) else None
 
     def stale_url(self, node_id: int) -> str | None:
         """Return the node's management URL from the membership, if that URL is outdated.
@@ -416,15 +423,15 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         The URL is outdated if the node advertises a different URL, and was not reached at the URL in the
         membership. A tunnel or a balancer changes neither the stored nor the advertised URL.
         """
-        known = self.membership.nodes.get(node_id)
+        address = self.membership.nodes.get(node_id)
         report = self.report(node_id)
-        if known is None or report is None or report.status is None:
+        if address is None or report is None or report.status is None:
             return None
-        stored = host_and_port(known.management)
+        stored = host_and_port(address.management)
         own = host_and_port(report.status.advertised.management)
         if stored is None or own is None or stored == host_and_port(report.management):
             return None
-        return known.management if _are_apart(f"{stored[0]}:{stored[1]}", f"{own[0]}:{own[1]}") else None
+        return address.management if _are_apart(f"{stored[0]}:{stored[1]}", f"{own[0]}:{own[1]}") else None
 
     def listens_elsewhere(self, node_id: int, raft: str) -> bool:
         """Return whether the node answers, and advertises a raft address that certainly differs from `raft`."""
@@ -499,7 +506,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def why_behind(self, node_id: int, lag_max: float) -> str:
         """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""
         if self.has_caught_up(node_id, lag_max) or self.absence(node_id) is Absence.STALLED:
-            stall = self.stall(node_id)
+            stall = self.stall(node_id)  # a node with a small lag may be stalled too
             return f"node {node_id} {stall}" if stall else ""
         target = self.replication(node_id)
         return f"node {node_id} is {target.condition}" if target else f"the leader does not replicate to node {node_id}"
@@ -536,10 +543,10 @@ def _are_apart(one: str, other: str) -> bool:
         return False
     host, _, port = one.rpartition(":")
     other_host, _, other_port = other.rpartition(":")
-    return port != other_port or (_is_number(host) and _is_number(other_host))
+    return port != other_port or (_is_ip_address(host) and _is_ip_address(other_host))
 
 
-def _is_number(host: str) -> bool:
+def _is_ip_address(host: str) -> bool:
     try:
         ipaddress.ip_address(host.strip("[]"))
     except ValueError:

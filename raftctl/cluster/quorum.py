@@ -76,7 +76,9 @@ def next_to_fail(observed: Observation, *, voters: Ids | None = None, without: I
     """
     chosen = observed.membership.voters if voters is None else voters
     up = [node for node in sorted(chosen) if node not in without and observed.is_up(node)]
-    return observed.leader_id if observed.leader_id in up else next(iter(up), None)
+    if observed.leader_id in up:
+        return observed.leader_id
+    return up[0] if up else None
 
 
 def candidates(observed: Observation, *, voters: Ids | None = None, without: Ids = ()) -> list[Candidate]:

@@ -27,6 +27,7 @@ _CONTROL_CHARACTERS: Final = r"[\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\
 
 
 _ADVICE: Final = "\0advice"
+"""The only key of the object that stands in for advice until `with_advice` replaces it. No real field has this name."""
 
 
 def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
@@ -35,13 +36,16 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
 
     Args:
         aim: Adds the options of the cluster.
+
+    The conversion has two passes, because msgspec's hook sees only a value, and cannot add a field beside it. The
+    first pass puts a numbered mark in place of each advice. The second replaces the marks and adds the fields.
     """
-    found: list[Advice] = []
+    all_advice: list[Advice] = []
 
     def marked(hint: Hint) -> object:
-        """Return a mark in place of advice. msgspec's hook sees only the value, and cannot add a field beside it."""
-        found.append(aim(hint))
-        return {_ADVICE: len(found) - 1}
+        """Keep the advice, and return its mark."""
+        all_advice.append(aim(hint))
+        return {_ADVICE: len(all_advice) - 1}
 
     def filled(value: Any, of_field: list[Advice]) -> Any:
         """Return the value with text in place of each mark, and add the advice of these marks to `of_field`."""
@@ -50,7 +54,7 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
         if not isinstance(value, dict):
             return value
         if _ADVICE in value:
-            of_field.append(found[value[_ADVICE]])
+            of_field.append(all_advice[value[_ADVICE]])
             return str(of_field[-1])
         fields = {}
         commands = {}
@@ -62,7 +66,7 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
         return fields | commands
 
     plain = msgspec.to_builtins(data, str_keys=True, enc_hook=marked)
-    return filled(plain, []) if found else plain
+    return filled(plain, []) if all_advice else plain
 
 
 def with_changed(plain: dict[str, Any]) -> dict[str, Any]:

@@ -12,7 +12,9 @@ from typing import Final
 
 _QUOTED: Final = r"""\$?'[^']*'|"[^"]*\""""
 _WORD: Final = rf"\S*?(?<![\w'\"])(?:{_QUOTED})\S*|\S+"
+"""Matches a word. A quoted string counts as a part of one word, even if it contains spaces."""
 _OPTION: Final = r"--[a-z]\S*(?<![,;:.)])"
+"""Matches a long option that does not end a clause, so that the next word may be its value."""
 _HEAD: Final = r" *(?:\d+\. |\[\d+/\d+\] |\S+(?: \S+)?  +|(?:fix|Note): )"
 """Matches a number or a label at the start of a line. Continuation lines are aligned with the end of the match."""
 _COLOUR: Final = r"\x1b\[\d+m"
@@ -76,19 +78,19 @@ def _with_tilde(line: str, width: int) -> str:
 
 def pieces(line: str) -> list[str]:
     """Return the parts of a line that must not be broken, each with the spaces before it."""
-    found: list[str] = []
+    parts: list[str] = []
     before = ""
     for match in re.finditer(rf"\s*({_WORD})", line):
         word = re.sub(_COLOUR, "", match[1])
         continues_clause = bool(before) and before[-1] not in ",;:.)"
-        is_next_option = word.startswith("--") and continues_clause and found[-1].lstrip().startswith("--")
+        is_next_option = word.startswith("--") and continues_clause and parts[-1].lstrip().startswith("--")
         follows_option = re.fullmatch(_OPTION, before) is not None
         if is_next_option or follows_option:
-            found[-1] += match[0]
+            parts[-1] += match[0]
         else:
-            found.append(match[0])
+            parts.append(match[0])
         before = word
-    return found
+    return parts
 
 
 def _width(text: str) -> int:

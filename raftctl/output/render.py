@@ -40,7 +40,9 @@ class Page(NamedTuple):
 _QUOTED: Final = ("| ", "$ ")
 """The prefixes of a line that a runbook's command printed, and of a line that shows such a command."""
 _ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
+"""The options that give access to a cluster. Recommended commands repeat them."""
 _MARK: Final = "the items"
+"""Stands in for the items of a list, so that the text of a document can be split around them."""
 _UNFOLDED: Final = 100_000
 """The line width that is used for a pipe, so that nothing is folded."""
 _ITEM_INDENT: Final = "\n      "
@@ -195,7 +197,11 @@ class Output:
         self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
 
     def aim(self, hint: Hint) -> Advice:
-        """Return the advice, with the options that chose this command's cluster added to each recommended command."""
+        """Return the advice, with each recommended command aimed at this command's cluster.
+
+        A command of raftctl gets the options that chose the cluster. A command of `raft-engine` that still has the
+        placeholder `node.toml` gets the paths of the shipped service, if the context's driver is `ssh`.
+        """
 
         def aimed(command: Command) -> Command:
             if command.options.get("config") == "node.toml":  # the node is down, or too old to report its deployment
@@ -350,7 +356,7 @@ class Output:
         """Print `error:` and `hint:`, or a document with `-o json`.
 
         Args:
-            judged: The hint after `workable`.
+            judged: The error's hint after `checks.advice.workable` has checked it, if the caller has done that.
             after_change: An earlier request of the command changed the cluster.
         """
         hint = self.aim(judged or error.hint)

@@ -60,12 +60,12 @@ class _Stdout(_Guarded):
             super().flush()
 
     def write_bytes(self, data: bytes) -> None:
-        def both() -> None:
+        def flush_and_write() -> None:
             self._stream.flush()
             self._stream.buffer.write(data)
             self._stream.buffer.flush()
 
-        self._try(both)
+        self._try(flush_and_write)
 
     def _try(self, operation: Callable[[], object]) -> None:
         if self._lost is not None:

@@ -36,9 +36,10 @@ class Column(NamedTuple):
     """A column, and how the column behaves on a narrow terminal.
 
     Attributes:
-        spare: With 0, the column is always shown. Of the other columns, the one with the highest value is
-            left out first.
-        below: Whether the column is shown in lines below the table.
+        right: Whether the cells are aligned to the right.
+        spare: How readily the column is left out. With 0, it is always shown. Of the other columns, the one
+            with the highest value is left out first.
+        below: Whether the cells move to lines below the table if the table is too wide.
         least: The smallest width.
     """
 
@@ -107,8 +108,8 @@ def widened(table: Table) -> list[Column]:
 def drawn(table: Table, width: int, *, color: bool) -> str:
     """Return the table for a terminal of this width.
 
-    If the table is too wide, spare columns are left out. If there are no spare columns, long cells are
-    folded. If that is not enough, each row becomes a paragraph.
+    If the table is too wide, the columns that are marked `below` move to lines below it, and spare columns are
+    left out. If that is not enough, long cells are folded. As a last resort, each row becomes a paragraph.
     """
     if _fits(table, width):
         return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
@@ -157,7 +158,7 @@ def _widths(table: Table, width: int) -> list[int] | None:
 
 
 def _unbroken_width(texts: Sequence[str]) -> int:
-    """Return the width of a column in which neither the title, its first text, nor a piece of a cell is broken."""
+    """Return the least width of a column that breaks neither its title, which is `texts[0]`, nor a piece of a cell."""
     return max([len(texts[0]), *(len(piece.lstrip()) for text in texts for piece in pieces(text))])
 
 
@@ -195,6 +196,7 @@ def _as_list(table: Table, width: int) -> str:
 
 
 def _by_rich(table: Table, width: int, *, color: bool) -> str:
+    """Return the table with its cells folded to fit, drawn by Rich. If the words do not fit, use a form without a grid."""
     widths = _widths(table, width)
     if widths is None:
         return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else _as_list(table, width)

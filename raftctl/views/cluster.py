@@ -98,7 +98,7 @@ def _sizes(status: NodeStatus | None) -> list[str]:
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
     status = node.status
     row: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
-    row += _positions(status) if status is not None else ["-"] * 6
+    row += _positions(status) if status is not None else ["-"] * 6  # TERM, and the five positions before LAG
     row.append(_lag(observed, node))
     if wide:
         target = _replication_to(observed, node)

@@ -103,7 +103,7 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
         head += "  " + "LAG OVER TIME".ljust(history_width)
     if room > 8:
         head += "  NOTE"
-    found: list[Line] = [(head, Tone.STRONG)]
+    table_lines: list[Line] = [(head, Tone.STRONG)]
     for node, row in zip(sample.nodes, rows, strict=True):
         text = row
         if history_width:
@@ -111,11 +111,11 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
             text += "  " + sparkline(lags, history_width, full=_FULL_LAG, unicode=unicode).ljust(history_width)
         tone = STATE_TONES.get(node.state, Tone.PLAIN)
         if len(f"{text}  {node.note}") <= width:
-            found.append((f"{text}  {node.note}".rstrip(), tone))
+            table_lines.append((f"{text}  {node.note}".rstrip(), tone))
         else:
             note = folded(_NOTE_INDENT + printable(node.note), width, _NOTE_INDENT)
-            found += [(line, tone) for line in (text, *note.split("\n"))]
-    return found
+            table_lines += [(line, tone) for line in (text, *note.split("\n"))]
+    return table_lines
 
 
 def _cells(node: NodeSample) -> tuple[str, ...]:
@@ -147,7 +147,7 @@ class Screen:
     def __init__(self, *, color: bool) -> None:
         self._color = color
         self._on_sigterm: Any = None
-        self._typing: list[Any] | None = None
+        self._terminal_settings: list[Any] | None = None
         """The terminal settings to restore; None if standard input is not a terminal."""
 
     def __enter__(self) -> Self:
@@ -155,13 +155,13 @@ class Screen:
         sys.stdout.write(_ENTER)
         sys.stdout.flush()
         with contextlib.suppress(OSError, ValueError, termios.error):
-            self._typing = termios.tcgetattr(sys.stdin.fileno())
+            self._terminal_settings = termios.tcgetattr(sys.stdin.fileno())
             tty.setcbreak(sys.stdin.fileno())
         return self
 
     def __exit__(self, *_error: object) -> None:
-        if self._typing is not None:
-            termios.tcsetattr(sys.stdin.fileno(), termios.TCSAFLUSH, self._typing)
+        if self._terminal_settings is not None:
+            termios.tcsetattr(sys.stdin.fileno(), termios.TCSAFLUSH, self._terminal_settings)
         sys.stdout.write(_LEAVE)
         sys.stdout.flush()
         signal.signal(signal.SIGTERM, self._on_sigterm)
@@ -169,12 +169,15 @@ class Screen:
     def wait(self, seconds: float) -> bool:
         """Wait for the next sample; return whether `q` was typed."""
         ends_at = time.monotonic() + seconds
-        while self._typing is not None and select.select([sys.stdin], [], [], max(0.0, ends_at - time.monotonic()))[0]:
+        while (
+            self._terminal_settings is not None
+            and select.select([sys.stdin], [], [], max(0.0, ends_at - time.monotonic()))[0]
+        ):
             typed = os.read(sys.stdin.fileno(), 64)
             if b"q" in typed.lower():
                 return True
             if not typed:  # the terminal is gone
-                self._typing = None
+                self._terminal_settings = None
         time.sleep(max(0.0, ends_at - time.monotonic()))
         return False
 

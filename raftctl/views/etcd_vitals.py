@@ -36,6 +36,7 @@ def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Ta
 
 def _usage_rows(observed: Observation, usage: Sequence[PrefixUsage], *, wide: bool) -> Iterator[list[str]]:
     read = [one for one in usage if one.size_bytes is not None]
+    # The prefixes whose size was not read come last in `usage`.
     shown = len(read) if wide else _PREFIXES
     yield from (_usage_row(printable(one.prefix), [one]) for one in read[:shown])
     if others := read[shown:]:

@@ -26,7 +26,9 @@ QUOTA_SHARE_MAX: Final = 0.8
 FRAGMENTED_BYTES_MIN: Final = 100 * 1024 * 1024
 """Below this size, the reclaimed space is not worth the pause of a defragmentation."""
 _DISK_LIMITS: Final = (("wal_fsync_p99_s", "log syncs", 0.010, 0.5), ("commit_p99_s", "commits", 0.025, 0.25))
-"""Two limits for each 99th percentile, in seconds: what etcd's FAQ advises, and where etcd's alerting rules warn."""
+"""For each 99th percentile: its field in `Metrics`, its name in a finding, the limit in seconds that etcd's FAQ
+advises, and the limit at which etcd's alerting rules warn.
+"""
 _LEADER_CHANGES_ALERT: Final = (4, 900.0)
 """The number of leader changes, and the period in seconds, at which etcd's alerting rules warn."""
 _LAST_DAY_S: Final = 86400.0
@@ -67,8 +69,8 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     """
     if facts.now.has_alarm("corrupt", LEFTOVER_ALARM):
         return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
-    known = facts.now.leader or next(iter(facts.now.statuses), None)
-    revision = known.etcd.revision if known and known.etcd else 0
+    source = facts.now.leader or next(iter(facts.now.statuses), None)
+    revision = source.etcd.revision if source and source.etcd else 0
     compact = Command("compact", upto=revision or Placeholder("REVISION"))
     shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
     if facts.etcd.is_compacted:
@@ -87,7 +89,7 @@ def _to_agree(facts: DoctorInput) -> Advice:
         start = "start the members that do not answer, so that a majority decides" if facts.now.down else ""
         return Advice(start, "to see which members differ", _COMPARE, IF_ALL_CORRUPT)
     if differing := sorted({*hashes} - {*confirmed}):
-        # A rebuild needs equal data on all other members.
+        # A rebuild needs equal data on all other members, so all differing members but one are removed first.
         rebuild = Command("rejoin-node", differing[0])
         removals = [Command("member remove", node) for node in differing[1:]]
         return Advice(*removals, rebuild if removals else rebuild.automatic())

@@ -15,7 +15,10 @@ from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import Observation
 
 _HASHED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""A time limit would not bound the load, because a member finishes a hash that nobody waits for."""
+"""Larger databases are hashed only if they are in doubt.
+
+A time limit would not bound the load, because a member finishes a hash even if raftctl has stopped waiting.
+"""
 
 
 def is_in_doubt(observed: Observation) -> bool:

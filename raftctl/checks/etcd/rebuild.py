@@ -67,7 +67,9 @@ def _can_add(observed: Observation, target: int) -> Finding:
     down = [node for node in observed.membership.voters if node != target and not observed.is_up(node)]
     strict = [one.version for one in observed.of_members if one.node_id != target and not adds_while_voter_is_down(one)]
     wanted = "every other voter is up, or etcd is at least 3.5.30 or 3.6.11"
-    if not (down and strict and observed.quorum.reached):  # without a quorum, other rules refuse and advise
+    # Without a quorum, other rules refuse the run and give the advice.
+    is_blocked = bool(down) and bool(strict) and observed.quorum.reached
+    if not is_blocked:
         return finding("can-add", True, "no absent voter prevents an addition", wanted)
     measured = f"etcd {strict[0]} adds no member until {node_list(down, 'is', 'are')} back or removed"
     hint = Advice(f"start {node_list(down)} first", "if that is impossible", Command("member remove", down[0]))
