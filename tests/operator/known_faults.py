@@ -37,7 +37,7 @@ _NO_NODE_NAMED = (
     '    named = {**(headers or {}), "x-raft-node": str(node)}\n    for _ in range(TRIES_MAX):\n',
     "    return http.send(method, url, body=body, headers=headers, wait_s=wait_s, within_s=within_s)\n    for _ in ():\n",
 )
-_NO_STALL = ("cluster.observation", "if leader is None or not (node_id in", "if True or not (node_id in")
+_NO_STALL = ("cluster.observation", "if node_id not in leader.stalled_members and", "if True or")
 _NO_FRESH_ENTRY = ("runbook.framework", "return await_last_entry(observe(), observe)", "return observed")
 FAULTS = (
     fault(
@@ -154,8 +154,8 @@ FAULTS = (
         "`recover plan` counts the first members, not the newest",
         (
             "checks.recovery",
-            "return max(known, key=lambda one: (one.log_id",
-            "return min(known, key=lambda one: (one.log_id",
+            "return max(configurations, key=lambda one: (one.order",
+            "return min(configurations, key=lambda one: (one.order",
         ),
     ),
     fault(
@@ -201,7 +201,7 @@ FAULTS = (
         "`health` exits with 0 while no write is answered",
         _NO_STALL,
         ("checks.health", "not in ACCEPTED_ALARMS", 'not in {*ACCEPTED_ALARMS, "disk_stalled"}'),
-        ("checks.health", "elif target.state != Flow.REPLICATE:", 'elif target.state not in {Flow.REPLICATE, "probe"}:'),
+        ("checks.health", "if target.state != Flow.REPLICATE:", 'if target.state not in {Flow.REPLICATE, "probe"}:'),
     ),
 )
 
