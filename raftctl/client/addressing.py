@@ -90,6 +90,7 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
         CtlError: `other_node` if the address leads to several nodes.
     """
     search = Search(http, f"{url}/v1/status", 1, is_balancer=is_balancer)
+    # The search is run only to see whether a second node answers.
     while not search.is_balancer and search.next(str(node)) is not None:
         pass
     if search.is_balancer:
@@ -98,7 +99,12 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
 
 
 class Search:
-    """Polls one URL repeatedly, to reach each of the nodes that may be behind the URL."""
+    """Polls one URL repeatedly, to reach each of the nodes that may be behind the URL.
+
+    Args:
+        nodes: How many nodes are expected behind the URL. More nodes get more tries.
+        is_balancer: Whether the URL is known to be a balancer. The attribute becomes true once two nodes have answered.
+    """
 
     def __init__(self, http: Http, url: str, nodes: int, *, is_balancer: bool) -> None:
         self.is_balancer = is_balancer

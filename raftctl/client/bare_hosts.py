@@ -52,7 +52,7 @@ def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dic
     replies = call_all(ask, [f"{url}/v1/status" for url in web_urls] + [f"{url}/livez" for url in urls])
     transport.close()
     ports = [_port_of(at_web, at_usual) for at_web, at_usual in zip(replies[: len(urls)], replies[len(urls) :], strict=True)]
-    ports_of_silent = [port for port in _Port if port in ports] or list(_Port)
+    ports_of_silent = [port for port in _Port if port in ports] or list(_Port)  # those of the other hosts, or else both
 
     found = {}
     for usual_url, web_url, port in zip(urls, web_urls, ports, strict=True):

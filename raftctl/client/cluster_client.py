@@ -68,7 +68,7 @@ class HttpClusterClient:
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
         self._progress = ProgressSampler(http.deadline)
         self._gets_packed = True
-        """Whether lists come in the packed format. False once a node of version 0.2.0 was asked for a list."""
+        """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
 
     def close(self) -> None:
         self._http.close()
@@ -300,6 +300,7 @@ class HttpClusterClient:
         headers = {"range": f"bytes={begin}-{begin + count - 1}"}
         reply = send_to_node(self._http, node, "GET", url + path, headers=headers, wait_s=wait_s, within_s=_PART_WITHIN_S)
         require_success(reply, url)
+        # While the node is still making the backup, the size is `*`, and there is an estimate but no checksum.
         size = reply.headers.get("content-range", "").rpartition("/")[2]
         sha256 = None if size == "*" else reply.headers.get("etag", "").strip('"')
         if sha256 is None:
@@ -368,12 +369,11 @@ class HttpClusterClient:
     def _try_nodes(
         self, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> Reply:
-        """Send a request to a node that can serve it. If a probe gets no answer, try again with the full
-        request timeout.
+        """Send a request to a node that can serve it, and try a second time if the first try may have missed that node.
 
-        The second try is safe, because the request was not sent to the unresponsive node. By the second try
-        another node may lead, and a slow node may have answered. Behind a balancer, the second try names the
-        leader.
+        The second try is safe, because no node has carried out the request: a node that does not answer its probe
+        is not sent the request. That node gets the full timeout in the second try, and by then another node may
+        lead. Behind a balancer, the second try names the leader.
         """
         self._nodes.learn_cluster()
         unanswered = set(self._nodes.known.unanswered)
@@ -454,6 +454,7 @@ class HttpClusterClient:
         return urls
 
     def _send_noting(self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
+        """Send a request, and record whether the URL was silent and whether it leads, for the choice of the next URL."""
         leader = self._nodes.leader_behind(url)
         send = self._http.send if leader is None else partial(send_to_node, self._http, leader)
         try:

@@ -53,11 +53,13 @@ class ClusterIdentity:
         self._is_named = bool(named)
         self._confirmed = confirmed
         self._known = recall(context) if context is not None and not named else None
+        """The record of the cluster that was last reached."""
         self.id = named or (self._known.id if self._known is not None else "")
         self._remembered = self.id
+        """The id that the context's record has on disk. The user is told when it changes."""
         self._report = report
         self._mixed = ""
-        """Names the clusters of the endpoints, if they are divided and nothing decides between them."""
+        """A text that names the endpoints' clusters, if they are divided and nothing decides between them; else empty."""
         self.is_final = self._is_named
         """Whether not even a successor may take the place of the cluster."""
         self.has_refused = False
@@ -85,6 +87,7 @@ class ClusterIdentity:
         if self.id not in ids:
             if self.id and not self._is_recreated(founded):
                 return
+            # Choose by majority. If --confirm names a cluster, only the nodes with that name have a vote.
             confirmed = [status.cluster_id for status in founded.values() if status.cluster == self._confirmed]
             candidates = confirmed or ids
             self.id = max(candidates, key=candidates.count)
@@ -124,6 +127,7 @@ class ClusterIdentity:
         if known is not None and known.id == self.id:
             self._known = msgspec.structs.replace(known, name=newest.cluster, nodes=known.nodes | members | answered)
         else:
+            # A successor that began empty, and not from a backup or a recovery, lacks the old cluster's data.
             lost = known.id if known is not None and not has_predecessor(newest.term) else ""
             self._known = KnownCluster(id=self.id, name=newest.cluster, nodes=members | answered, lost=lost)
         if self._context is None or not is_sure:

@@ -21,6 +21,9 @@ So `Discovery.observe` polls in rounds:
 
 The result has one row for each member, whether it answered or not. Later requests use the URLs of the
 last poll, and follow a redirect only to an address that an endpoint or a membership has named.
+
+A member's *home* is its own management URL, as the membership lists it. A *stranger* is a node of another
+cluster. A URL is *silent* if its request ended as `unreachable`.
 """
 
 from __future__ import annotations
@@ -61,7 +64,7 @@ class Discovery:
         self.strangers: dict[str, CtlError] = {}
         """The URLs whose nodes belong to another cluster according to the last polls, each with the error that says so."""
         self.endpoints = [http.as_asked(endpoint.rstrip("/")) for endpoint in endpoints]
-        self._inventory = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
+        self._trusted_addresses = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
         """The hosts and ports of the endpoints and the members. A redirect is followed only to these."""
         self.urls: dict[int, str] = {}
         self._homes: dict[int, str] = {}
@@ -76,8 +79,9 @@ class Discovery:
         These URLs are not polled again.
         """
         self._leader: int | None = None
-        self._surveyed = False
+        self._has_polled = False
         self._has_old_nodes = False
+        """Whether any node is too old to refuse a request that is addressed to another node."""
         self.known = EndpointHistory(self.endpoints)
         """Which endpoints answer, for requests that any node can serve."""
 
@@ -93,15 +97,16 @@ class Discovery:
 
         earlier_id = self.identity.id
         answers = self._of_one_cluster(answers)
-        if self.identity.id != earlier_id and (earlier_id or self.strangers):  # the members of another cluster were polled
+        # If the expected cluster has just changed, the members of the wrong cluster may have been polled.
+        if self.identity.id != earlier_id and (earlier_id or self.strangers):
             return self.observe(full_timeout_for=full_timeout_for)
 
         via = self._through_balancers(answers)
         members = _members(answers.values())
-        self._add_to_inventory(members)
+        self._trust_addresses_of(members)
         homes = _ids_by_url(members)
-        found = _found(answers.values())
-        missing = {url: node for url, node in homes.items() if node not in found}
+        answering_ids = _answering_ids(answers.values())
+        missing = {url: node for url, node in homes.items() if node not in answering_ids}
         # A member that has answered at another URL need not answer at its own.
         needless = [url for url in homes if url not in missing and url not in self.endpoints]
         answers = {url: answer for url, answer in answers.items() if not (url in needless and _is_silent(answer))}
@@ -136,7 +141,7 @@ class Discovery:
         """
         direct = [url for url, answer in answers.items() if not _is_silent(answer) and url not in via]
         again = self._ask_all(direct, self._http.poll_timeout_s)
-        return {url: answer for url, answer in again.items() if len(_found([answers[url], answer])) < 2}
+        return {url: answer for url, answer in again.items() if len(_answering_ids([answers[url], answer])) < 2}
 
     def _worth_waiting_for(
         self,
@@ -173,9 +178,9 @@ class Discovery:
         if any(url in homes for url in statuses):
             return {}
 
-        found = _found(answers.values())
+        answering_ids = _answering_ids(answers.values())
         silent = {url for url, answer in answers.items() if _is_silent(answer)}
-        missing = {node: url for url, node in homes.items() if node not in found and url in silent}
+        missing = {node: url for url, node in homes.items() if node not in answering_ids and url in silent}
         via: dict[str, str] = {}
         for endpoint, first in statuses.items():
             search = Search(self._http, endpoint + _STATUS, len(homes), is_balancer=endpoint in self.balancers)
@@ -197,7 +202,8 @@ class Discovery:
     def _ask_for_informed_node(self, answers: dict[str, Answer]) -> None:
         """If no node that answered knows a leader, search behind the endpoints for a node that knows one.
 
-        A balancer may also lead to blank and removed nodes, which do not know the members.
+        A balancer may also lead to blank and removed nodes, which do not know the members. A better answer
+        replaces the endpoint's answer in `answers`, and the answers of the members that it names are added.
         """
         statuses = _statuses(answers)
         if any(map(_knows_leader, statuses.values())):
@@ -223,8 +229,11 @@ class Discovery:
                 answers |= self._ask_all(unasked, self._http.poll_timeout_s)
 
     def may_hide_nodes(self) -> bool:
-        """Poll again if an endpoint may be a balancer. Return whether an endpoint that answers is not a member's own URL."""
-        has_no_balancer = self._surveyed and not self.balancers
+        """Return whether an endpoint that answers is not a member's own URL, and so may be a balancer.
+
+        This polls the nodes again, unless an earlier poll has found no balancer or no time is left.
+        """
+        has_no_balancer = self._has_polled and not self.balancers
         if has_no_balancer or not self.known.answered or not self._http.has_time:
             return False
         self.observe()
@@ -235,8 +244,9 @@ class Discovery:
         return self._leader if url in self.balancers else None
 
     def _of_one_cluster(self, answers: Mapping[str, Answer]) -> dict[str, Answer]:
-        """Return the answers, with an error for each node of another cluster. Members that only such a node
-        names are left out.
+        """Return the answers, with an error for each node of another cluster, and without the members of that cluster.
+
+        This also updates the identity of the expected cluster, and `strangers`.
         """
         self._learn(_statuses(answers))
         judged = _reject_foreign(answers, self.identity.meant)
@@ -309,14 +319,14 @@ class Discovery:
             cluster = cluster_id_of(reply)
         return self.identity.refusal(url, cluster)
 
-    def _add_to_inventory(self, members: Mapping[int, Address]) -> None:
-        """Remember the addresses of the members."""
-        self._inventory |= {
+    def _trust_addresses_of(self, members: Mapping[int, Address]) -> None:
+        """Allow redirects to these members."""
+        self._trusted_addresses |= {
             place for address in members.values() if (place := host_and_port(address.management)) is not None
         }
 
     def _ask_each(self, within_s: float) -> dict[str, Answer]:
-        """Return the replies of endpoints and members, in that order.
+        """Ask the endpoints, and each member as soon as a reply names it. Return the answers, the endpoints' first.
 
         A member that answered at an endpoint with another name is not awaited at its own address. A node is
         left out if only an outdated membership, or the membership of another cluster, names it.
@@ -329,31 +339,31 @@ class Discovery:
         asking = ParallelCalls(ask)
         asking.add(asked)
         answers: dict[str, Answer] = {}
-        homes: Mapping[str, int] = {}
-        members: Mapping[str, int] = {}
-        found: set[int] = set()
+        members: Mapping[str, int] = {}  # the id by URL, according to the answers so far
+        answering_ids: set[int] = set()
 
-        def matters(url: str) -> bool:
-            """Return whether a URL is an endpoint, or belongs to a member that has not answered anywhere."""
-            return url in self.endpoints or homes.get(url, 0) not in {0, *found}
+        def is_needed(url: str, homes: Mapping[str, int]) -> bool:
+            """Return whether a URL is an endpoint, or is the home of a node that has not answered anywhere."""
+            return url in self.endpoints or homes.get(url, 0) not in {0, *answering_ids}
 
-        while any(matters(url) for url in asked if url not in answers):
+        homes = members
+        while any(is_needed(url, homes) for url in asked if url not in answers):
             if (came := asking.next()) is None:
                 break
             replying_url, reply = came
             answers[replying_url] = self._answer(reply, replying_url)
             own = _reject_foreign(answers, self.identity.meant).values()
             members = _ids_by_url(_members(own))
-            found = _found(own)
-            homes = members
-            if found and not members:  # an empty node may have lost its disk
-                homes = self.identity.former_members
-            more = [url for url in homes if url not in asked and matters(url)]
+            answering_ids = _answering_ids(own)
+            # Nodes that know no members may have lost their disks, so try the members that were known earlier.
+            homes = self.identity.former_members if answering_ids and not members else members
+            more = [url for url in homes if url not in asked and is_needed(url, homes)]
             asking.add(more)
             asked += more
-        homes = members  # from here on, a former member no longer matters
         answering_members = members.keys() & _statuses(answers).keys()
-        return {url: answers[url] for url in asked if url in answers and (matters(url) or url in answering_members)}
+        return {
+            url: answers[url] for url in asked if url in answers and (is_needed(url, members) or url in answering_members)
+        }
 
     @property
     def may_wait(self) -> bool:
@@ -372,6 +382,7 @@ class Discovery:
         return {url: answers[url.rstrip("/")][0] for url in urls}
 
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
+        """Send a GET request, unless the URL is known to be reachable only through a balancer. Return any error."""
         return self._closed.get(url) or or_error(self._http.send, "GET", url, within_s=within_s)
 
     def _answer(self, reply: Reply | CtlError, url: str) -> Answer:
@@ -411,7 +422,7 @@ class Discovery:
             self.urls |= dict.fromkeys(silent, min(answering))
         self._leader = observed.leader_id
         self.known.leader = self.urls.get(self._leader or 0)
-        self._surveyed = True
+        self._has_polled = True
         self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
 
     def leader(self) -> int:
@@ -434,7 +445,7 @@ class Discovery:
         if leader is None:
             raise failure(reply, "the node")
         if not self._is_known(leader.management):
-            self._add_to_inventory(_members(self._ask_all([replying_url], self._http.poll_timeout_s).values()))
+            self._trust_addresses_of(_members(self._ask_all([replying_url], self._http.poll_timeout_s).values()))
         if not self._is_known(leader.management):
             self.observe()
         url = self.urls.get(leader.id, self._http.as_asked(leader.management or ""))
@@ -449,10 +460,10 @@ class Discovery:
         return self._own_url(leader.id, self.urls[leader.id])
 
     def _is_known(self, url: str | None) -> bool:
-        return url is not None and host_and_port(url) in self._inventory
+        return url is not None and host_and_port(url) in self._trusted_addresses
 
     def url_of(self, node: int) -> str:
-        if not self._surveyed or node not in self.urls:
+        if not self._has_polled or node not in self.urls:
             self.observe()
         url = self.urls.get(node)
         if url is None:
@@ -537,7 +548,7 @@ def _ids_by_url(members: Mapping[int, Address]) -> dict[str, int]:
     return {url: node_id for node_id, address in members.items() if (url := address.management.rstrip("/"))}
 
 
-def _found(answers: Iterable[Answer]) -> set[int]:
+def _answering_ids(answers: Iterable[Answer]) -> set[int]:
     return {status.node_id for status, _raw in answers if not isinstance(status, CtlError)}
 
 
@@ -566,10 +577,10 @@ def _reports(
             report = NodeReport(node_id=node_id, management=url, raft=raft, error=error)
         else:
             report = NodeReport(node_id=node_id, management=via.get(url, url), raft=raft, status=answer, raw=raw)
-        known = rows.get(report.node_id or 0)
+        earlier_row = rows.get(report.node_id or 0)
         if report.node_id is None:
             nameless.append(report)
-        elif known is None or known.status is None:
+        elif earlier_row is None or earlier_row.status is None:
             rows[report.node_id] = report
     return [rows[node_id] for node_id in sorted(rows)] + nameless
 

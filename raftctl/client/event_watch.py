@@ -46,8 +46,11 @@ class Watch:
         self._queue: queue.Queue[tuple[int, RawEvent | CtlError | str | None]] = queue.Queue(_QUEUED_MAX)
         self._listening: set[int] = set()
         self._lost: set[int] = set()
+        """The nodes whose connection has been reported as lost."""
         self._refusing: set[int] = set()
+        """The lost nodes whose refusal of the credentials has been reported."""
         self._heard: set[int] = set()
+        """The nodes for which any item has arrived, even an error."""
         self._closed = threading.Event()
 
     def close(self) -> None:
@@ -59,7 +62,7 @@ class Watch:
         if node not in self._listening:
             self._listening.add(node)
             threading.Thread(target=self._listen, args=(node,), daemon=True, name=f"watch-{node}").start()
-            timer = threading.Timer(FIRST_EVENT_S, self._queue.put, [(node, None)])
+            timer = threading.Timer(FIRST_EVENT_S, self._queue.put, [(node, None)])  # None: the first event is due
             timer.daemon = True
             timer.start()
 
@@ -198,6 +201,4 @@ _SENTENCES: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
     "connection": lambda data: str(data.get("detail")),
 }
 KINDS: Final = tuple(_SENTENCES)
-"""The event kinds of the endpoint, the status at the start of a stream, and the state of the
-connection.
-"""
+"""Every kind of event: those that nodes send, `status` at the start of a stream, and raftctl's own `connection`."""

@@ -57,10 +57,13 @@ class NoTimeLeftError(CtlError):
 class Http:
     """Sends the HTTP requests of one command.
 
-    `read_only` is set for `--dry-run`: any request but a GET is then a bug, and is not sent. `poll_limit_s`
-    is the timeout of a status poll of several nodes; by default, polls use the request timeout.
-    `has_longer_timeout` says whether a request gets more time than a poll. No request starts or lasts beyond
-    `deadline`, except that a default deadline does not count the time in which large bodies travel.
+
+    Attributes:
+        poll_limit_s: The timeout of a status poll of several nodes. By default, polls use the request timeout.
+        deadline: No request starts or lasts beyond it. A default deadline does not count the time in which large
+            bodies travel.
+        read_only: Whether this is a dry run. Any request but a GET is then a bug, and is not sent.
+        has_longer_timeout: Whether a request gets more time than a poll.
     """
 
     request_timeout_s: float
@@ -78,6 +81,7 @@ class Http:
         """The stamps of the certificate files in use, by which a replaced file is detected."""
         self._transport = Transport(direct=self.tls.direct)
         self._has_answered: set[str] = set()
+        """The URLs of the polls that have been answered so far."""
         self.cluster = ""
         """The id of the cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
 
@@ -134,7 +138,7 @@ class Http:
         tls = None if is_plain(url) else self._context
         begun = time.monotonic()
         track = self.changes.track(method, url)
-        with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as seen:
+        with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as outcome:
             reply = self._transport.send(
                 method,
                 url,
@@ -145,7 +149,7 @@ class Http:
                 tls=tls,
                 most_s=math.inf if self.deadline.is_default else left_s,
             )
-            seen.append(f"{reply.status} in")
+            outcome.append(f"{reply.status} in")
             answered(reply.status)
         size_bytes = len(body or b"") + len(reply.body)
         self.deadline.excuse(min(time.monotonic() - begun, transfer_s(size_bytes)))
@@ -160,7 +164,7 @@ class Http:
         """
         if timeout_s < _ENOUGH_S and left_s < self.request_timeout_s:
             return True
-        is_shortened = left_s / 2 <= timeout_s < self.request_timeout_s
+        is_shortened = left_s / 2 <= timeout_s < self.request_timeout_s  # `full_timeout_s` is half of the time left
         return is_shortened and url in self._has_answered
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
@@ -175,16 +179,16 @@ class Http:
     def _shown(self, method: str, url: str) -> Iterator[list[str]]:
         """Print the request with --verbose, whatever its outcome. The caller appends the outcome to the yielded list."""
         begun = time.monotonic()
-        seen: list[str] = []
+        outcome: list[str] = []
         try:
-            yield seen
+            yield outcome
         except (NotSentError, NoReplyError) as error:
-            seen.append(f"{printable(str(error))}, after")
+            outcome.append(f"{printable(str(error))}, after")
             raise
         finally:
             if self.verbose:
                 took_ms = (time.monotonic() - begun) * 1000
-                sys.stderr.write(f"{method} {url} -> {seen[0] if seen else 'interrupted, after'} {took_ms:.0f} ms\n")
+                sys.stderr.write(f"{method} {url} -> {outcome[0] if outcome else 'interrupted, after'} {took_ms:.0f} ms\n")
 
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
         all_headers = {**_OURS, **(headers or {})}
@@ -219,11 +223,11 @@ class Http:
         """
         url = self.as_asked(url)
         tls = None if is_plain(url) else self._context
-        with self._translated_errors("GET", url), self._shown("GET", url) as seen:
+        with self._translated_errors("GET", url), self._shown("GET", url) as outcome:
             yield from self._transport.stream(
                 url, self._headers(url, headers), connect_timeout_s=self.request_timeout_s, silent_s=silent_s, tls=tls
             )
-            seen.append("the stream ended, after")
+            outcome.append("the stream ended, after")
 
     def close(self) -> None:
         """Close the pooled connections."""
@@ -235,7 +239,7 @@ class Http:
         Raises:
             CtlError: `config` if a TLS file cannot be used.
         """
-        _ = self._context
+        _ = self._context  # the first use loads the files
 
     @functools.cached_property
     def _context(self) -> ssl.SSLContext:
@@ -304,6 +308,6 @@ def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -
     hint: Hint = Advice("are the nodes running? see", check_with)
     if Advice(ENDPOINT_HINT) in hints:
         hint = ENDPOINT_HINT
-    elif not {NO_ADVICE, Advice(IS_IT_THERE)} & set(hints):
+    elif NO_ADVICE not in hints and Advice(IS_IT_THERE) not in hints:  # every node has a specific hint
         hint = Advice(*hints)
     return CtlError("unreachable", "no node answers", reasons=[reason for reason, _hint in silent], hint=hint)

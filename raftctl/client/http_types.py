@@ -13,7 +13,7 @@ REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class Tls(msgspec.Struct, frozen=True):
-    """How to connect over TLS.
+    """How to connect to the nodes: the TLS files, whether TLS is forced, and whether a proxy may be used.
 
     Args:
         always: Every node is asked over TLS, whatever its URL in the membership says.

@@ -33,7 +33,7 @@ class ParallelCalls(Generic[T, R]):
 
     def add(self, items: Sequence[T]) -> None:
         self._waiting.extend(items)
-        if len(items) > 1 or self._running:
+        if len(items) > 1 or self._running:  # a single call is left to `next`, which may make it without a thread
             self._begin()
 
     def next(self, within_s: float | None = None) -> tuple[T, R] | None:
@@ -73,7 +73,7 @@ def call_all(ask: Callable[[T], R], items: Sequence[T]) -> list[R]:
     """Return the results, in the order of the items."""
     numbered: ParallelCalls[int, R] = ParallelCalls(lambda number: ask(items[number]))
     numbered.add(range(len(items)))
-    results = dict(iter(numbered.next, None))
+    results = dict(iter(numbered.next, None))  # calls `next` until it returns None
     return [results[number] for number in range(len(items))]
 
 

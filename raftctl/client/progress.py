@@ -21,10 +21,11 @@ _LEAST_WAIT_S: Final = 1.0
 def await_last_entry(observed: Observation, observe: Callable[[], Observation], limit_s: float = 30.0) -> Observation:
     """Poll until every member that is up has stored the last entry of `observed`, and return the last poll.
 
-    The wait for a member ends when it is stalled. A member that lacks the entry after `limit_s` is stalled too.
+    A member that is reported as stalled is no longer awaited. A member that still lacks the entry after `limit_s`
+    is added to the stalled members of the result.
     """
     limit = Deadline(limit_s)
-    last_by_term: dict[int, int] = {}  # a new leader may have replaced the entry, but has appended its own
+    last_by_term: dict[int, int] = {}  # the awaited index; a new leader may have replaced the entry, so it sets its own
     lacking: list[int] = []
     while True:
         if (leader := observed.leader) is not None:  # during an election, the same members are awaited
@@ -48,7 +49,10 @@ class ProgressSampler:
         """The waits by cluster id and term."""
 
     def observe(self, poll: Callable[[], Observation]) -> Observation:
-        """Return a poll with both fields. One poll shows no progress, so the first is repeated while a member lags."""
+        """Poll, and fill in both fields if the leader does not report them.
+
+        A single poll cannot show progress. So the first call goes on polling while a member lacks the last entry.
+        """
         begun_ms = time.monotonic() * 1000
         is_first = not self._waits
         observed = poll()

@@ -25,7 +25,7 @@ _IN_PLACE_OF_HTTP: Final[Mapping[str, Hint]] = {
     "raft_stopped": Advice("for the fix", Command("doctor")),
     "raft_running": Advice("the engine was started meanwhile", see("status")),
 }
-"""The hints of these errors name an HTTP request, which does not help a user of raftctl."""
+"""Replacements for the hints of nodes that name an HTTP request, which would not help a user of raftctl."""
 _CANNOT_SERVE: Final = frozenset({"no_leader", "raft_stopped", "recovering", "blank", "shutting_down", "other_cluster"})
 """The error codes of a node that did nothing. Another node may be able to serve the request."""
 GAVE_UP: Final = "timed_out"
@@ -165,7 +165,8 @@ def failure(reply: Reply, where: str) -> CtlError:
         return CtlError("not_an_endpoint", message, hint=check, status=reply.status)
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
     advice = _IN_PLACE_OF_HTTP.get(problem.code) or problem.advice
-    if problem.code == "tls_required" and where.startswith("http://"):  # with the port, which a bare host did not show
+    if problem.code == "tls_required" and where.startswith("http://"):
+        # Name the whole URL, because the user may have typed a bare host without the port.
         advice = f"use https://{where.removeprefix('http://')}"
     return CtlError(
         problem.code,

@@ -63,19 +63,20 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
     with as_config_error():
         own = read_credentials(files.cert, files.key, files.cacert)
     now = time.time()
-    found = []
+    candidates = []
     if files.cert is not None:
         path = own.path(now)
-        found += [(f"{files.cert}", files.cert, path.own)]
-        found += [(f"{path.name_of(one)} in {files.cert}", files.cert, one) for one in path.intermediates]
+        candidates += [(f"{files.cert}", files.cert, path.own)]
+        candidates += [(f"{path.name_of(one)} in {files.cert}", files.cert, one) for one in path.intermediates]
     if files.cacert is not None:
+        # Check the last-expiring CA of each subject in use. If none is in use, check the last-expiring CA of all.
         by_end = sorted(own.authorities, key=lambda one: one.not_after)
         latest_in_use = {one.subject: one for one in by_end if one.subject in in_use}
         checked = list(latest_in_use.values()) if latest_in_use else by_end[-1:]
         for one in checked:
             what = f"the CA {one.subject} in {files.cacert}" if len(by_end) > 1 else f"{files.cacert}"
-            found.append((what, files.cacert, one))
-    return [(what, file, one.not_after) for what, file, one in found if one.renewal_due < now]
+            candidates.append((what, files.cacert, one))
+    return [(what, file, one.not_after) for what, file, one in candidates if one.renewal_due < now]
 
 
 def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlError | None:
@@ -164,7 +165,10 @@ def speak_no_tls(urls: Sequence[str]) -> bool:
 
     probes = ParallelCalls(is_plaintext)
     probes.add(urls)
-    return next((answer for _url, answer in iter(probes.next, None) if answer is not None), False)
+    for _url, answer in iter(probes.next, None):  # in the order of arrival
+        if answer is not None:
+            return answer
+    return False
 
 
 def presented(url: str, files: Tls, within_s: float) -> Certificate:

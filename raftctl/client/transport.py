@@ -179,7 +179,7 @@ class _Exchange(Generic[T]):
     """One request. The object follows httpx's `trace` events to know whether sending has begun."""
 
     transport: Transport
-    """The exchange keeps the transport alive, as its connections are closed when it is collected."""
+    """Keeps the transport alive, because a transport closes its connections when it is garbage-collected."""
     url: str
     tls: ssl.SSLContext | None
     connect_timeout_s: float
@@ -196,6 +196,7 @@ class _Exchange(Generic[T]):
         self.connect_timeout_s = min(self.connect_timeout_s, self.timeout_s)
         self._lock = threading.Lock()
         self._has_connected = False
+        """Whether this request began to open a new connection, instead of using one from the pool."""
         self._has_sent = False
         self.is_abandoned = False
         self.certificate = b""
@@ -214,13 +215,15 @@ class _Exchange(Generic[T]):
         begun = time.monotonic()
         try:
             in_background(finish)
+            # First, wait for as long as connecting may take. If sending has not begun by then, `_trace` prevents it.
             with contextlib.suppress(TimeoutError):
                 return result.result(self.connect_timeout_s)
             with self._lock:
                 if not self._has_sent:
                     self.is_abandoned = True
                     raise self._not_sent(None)
-            while True:  # `work` may raise `timeout_s`
+            # Then wait for the reply, in a loop because `work` extends `timeout_s` while a large body arrives.
+            while True:
                 with contextlib.suppress(TimeoutError):
                     return result.result(begun + self.timeout_s - time.monotonic())
                 if time.monotonic() >= begun + self.timeout_s:
@@ -243,7 +246,8 @@ class _Exchange(Generic[T]):
         try:
             response = self._pool.handle_request(request)
         except (httpx.NetworkError, httpx.RemoteProtocolError):
-            if method != "GET" or self._has_connected or not self._has_sent:
+            has_reused_connection = self._has_sent and not self._has_connected
+            if method != "GET" or not has_reused_connection:
                 raise
             response = self._pool.handle_request(request)  # the server closed a kept connection just now (RFC 9112, 9.3.1)
         coding = response.headers.get("content-encoding", "identity")
@@ -253,6 +257,7 @@ class _Exchange(Generic[T]):
         return response
 
     def _trace(self, event: str, info: dict[str, Any]) -> None:
+        """Handle an event of httpx on the request's thread. Raising here stops the request before it is sent."""
         if event.endswith("connect_tcp.started"):
             self._has_connected = True
             with contextlib.suppress(OSError):  # an address that does not answer must leave time for the next address
@@ -280,9 +285,11 @@ class _Exchange(Generic[T]):
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
             if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
                 raise ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})") from error
-            is_early = not isinstance(error, httpx.HTTPError) or isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
+            is_before_sending = not isinstance(error, httpx.HTTPError) or isinstance(
+                error, httpx.ConnectError | httpx.ConnectTimeout
+            )
             is_timeout = isinstance(error, httpx.TimeoutException)
-            if is_early or (self._has_connected and not self._has_sent):
+            if is_before_sending or (self._has_connected and not self._has_sent):
                 raise self._not_sent(None if is_timeout else error) from error
             raise NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error)) from error
 
@@ -333,4 +340,4 @@ def no_answer(timeout_s: float) -> str:
 
 def _seconds(seconds: float) -> str:
     """Format seconds to three significant digits."""
-    return f"{float(f'{seconds:.3g}'):g}"
+    return f"{float(f'{seconds:.3g}'):g}"  # the second format avoids an exponent, as in 1.2e+03

@@ -24,7 +24,7 @@ _OPEN: Final = frozenset(
 )
 """HTTP statuses after which the change may still take effect."""
 _BOOKKEEPING: Final = re.compile(r"/v1/(kv/raftctl%2F|barrier|backup)|Txn|Lease")
-"""Requests that leave nothing but raftctl's own records."""
+"""Matches the requests that change only raftctl's own records, such as the lock, and so do not count as a change."""
 _TYPED_MAX: Final = 400
 """The length limit of the command line, in characters. Nodes record 500 characters, which must include the invocation id."""
 
@@ -48,6 +48,7 @@ class UnconfirmedChanges:
         self.typed = ""
         self.has_changed_members = False
         self._mark = os.urandom(4).hex()
+        """The id of this invocation, by which the history groups its requests."""
         self.has_changed = False
         """Whether a node has accepted a change, or may have."""
         self._on_change = on_change
@@ -66,7 +67,7 @@ class UnconfirmedChanges:
         self._on_change()
         what = f"{method} {url}"
         is_change = not _BOOKKEEPING.search(url)
-        was_open = what in self._open  # the outcome of a repeated request does not tell the outcome of the first request
+        was_open = what in self._open  # an answer to a repeated request does not settle its first attempt
 
         def decided() -> None:
             if not was_open:

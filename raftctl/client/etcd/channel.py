@@ -114,7 +114,7 @@ class Channels:
         self._verbose = verbose
         self._open: dict[str, Any] = {}
         self._failed_logins: dict[str, _FailedLogin] = {}
-        """By URL, because a member that hangs or is cut off says nothing about the others."""
+        """The last failed login at each URL. A member that hangs or is cut off says nothing about the others."""
 
     def close(self) -> None:
         for channel in self._open.values():
@@ -173,6 +173,7 @@ class Channels:
         return found if found != Metrics() else None
 
     def _call(self, url: str, method: str, request: bytes, within_s: float, *, is_change: bool) -> bytes:
+        """Make a call. If it is denied for lack of a valid token, log in and make it once more."""
         call: Callable[..., bytes] = self._channel(url).unary_unary(f"/etcdserverpb.{method}")
         limit_s = self._limit_s(url, within_s)
 
@@ -184,14 +185,14 @@ class Channels:
             except self._grpc.RpcError as error:
                 raise self._error(error, url, limit_s, is_change=is_change) from None
 
-        used = self._token(url, is_needed=False)
+        first_token = self._token(url, is_needed=False)
         try:
-            return send(used)
+            return send(first_token)
         except CtlError as error:
-            lacks_role = bool(used) and error.code == "forbidden"  # a new token of the same user would not help
+            lacks_role = bool(first_token) and error.code == "forbidden"  # a new token of the same user would not help
             if self._login is None or error.code not in _DENIED or lacks_role:
                 raise
-            if used and self._login.token == used:
+            if first_token and self._login.token == first_token:
                 self.log_out()  # a token expires after some idle minutes
         token = self._token(url, is_needed=True)
         try:
@@ -246,6 +247,7 @@ class Channels:
             except self._grpc.RpcError as error:
                 details = error.details() or ""
                 is_down = error.code().name == "UNAVAILABLE" and "etcdserver" not in details
+                # A learner handles no login, and a substitute for it may be down: try the next member.
                 if "learner" in details or (is_down and place != url):
                     continue
                 if "not enabled" in details:
@@ -338,7 +340,10 @@ class Channels:
         )
 
     def _why_no_tls(self, url: str) -> CtlError | None:
-        """Send a request over HTTP, whose TLS errors say what is wrong with which certificate."""
+        """Return why TLS fails at a URL, or None if it works.
+
+        grpcio's errors are vague, so this sends a request with httpx, whose errors name the certificate at fault.
+        """
         try:
             self._http.send("GET", f"{url}/version", within_s=_PROBE_TIMEOUT_S)
         except CtlError as error:

@@ -46,9 +46,10 @@ _CALL_S: Final = 5.0
 _REWRITE_S: Final = 600.0
 """The time limit for compaction and defragmentation, which process the whole database."""
 _ELECTED_S: Final = 30.0
+"""The time to wait for a new leader, or for a defragmented member to catch up."""
 _SETTLED_S: Final = 8.0
-"""etcd refuses a new member for 5 s after another member has returned."""
-_PASSING: Final = frozenset({"no_leader", "not_leader", "unreachable", "refused", "outcome_unknown"})
+"""The time for which adding a member is retried. etcd refuses a new member for 5 s after another has returned."""
+_TEMPORARY_ERRORS: Final = frozenset({"no_leader", "not_leader", "unreachable", "refused", "outcome_unknown"})
 """After these errors the same call may soon be accepted."""
 
 
@@ -64,6 +65,7 @@ class EtcdClient:
         self._call_s = max(_CALL_S, request_timeout_s)
         self._poll_timeout_s = poll_timeout_s
         self._seen: Observation | None = None
+        """The result of the last poll."""
 
     def close(self) -> None:
         self._channels.close()
@@ -121,21 +123,23 @@ class EtcdClient:
         """Mark nothing, because etcd can hash past revisions."""
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
-        """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its
-        last compaction. A member whose hash cannot be compared with the others has an error.
+        """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its last compaction.
 
-        For the revision of a compaction, etcd either has no hash, or has a hash that was cached before the
-        compaction and is lost at a restart. So every second try asks for the present revision, 0.
+        A member whose hash cannot be compared with the others has an error. Without `at`, the attempts alternate
+        between two revisions, because each can fail:
 
-        A member that has skipped or repeated the last entries equals the others up to the lowest revision. So
-        members that rest at one log entry are compared as they are, whatever revision each has.
+        - The present revision, which etcd calls 0, gives comparable hashes only while nothing is written. It is
+          tried first if the members are *at rest*: all have committed and applied the same entry. This finds a
+          member that has skipped or repeated the last entries, which equals the others at the lowest revision.
+        - The lowest revision of the members works under load, but not if it is the revision of a compaction. For
+          that, etcd has either no hash, or one that was cached before the compaction and is lost at a restart.
         """
 
         def ask(revision: int, node: int) -> DigestReply:
             reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
             return DigestReply(revision or header_of(reply).revision, hash_of(reply), "crc32c")
 
-        found: dict[int, DigestReply | CtlError] = {}
+        hashes: dict[int, DigestReply | CtlError] = {}
         asks_present = False
         for attempt in range(_TRIES_MAX):
             resting_at, lowest_revision = self._positions(nodes)
@@ -144,13 +148,17 @@ class EtcdClient:
             revision = 0 if asks_present else (at or lowest_revision)
             replies = ask_each(functools.partial(ask, revision), nodes)
             has_rested = resting_at is not None and self._positions(nodes)[0] == resting_at
-            found = _comparable(replies, is_at_rest=has_rested)
-            if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in found.values()):
+            hashes = _comparable(replies, is_at_rest=has_rested)
+            if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in hashes.values()):
                 break
-        return found
+        return hashes
 
     def _positions(self, nodes: Sequence[int]) -> tuple[int | None, int]:
-        """Return the log entry at which all these members rest, or None; and the lowest revision of those that answer."""
+        """Return two facts about these members.
+
+        The first is the index that all have committed and applied, or None if they differ or one does not answer.
+        The second is the lowest revision of those that answer.
+        """
         statuses = [one for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
         indexes = {one.applied for one in statuses} | {one.committed for one in statuses}
         resting_at = indexes.pop() if len(statuses) == len(nodes) and len(indexes) == 1 else None
@@ -158,9 +166,10 @@ class EtcdClient:
 
     def hashes(self, observed: Observation, wait_s: float) -> tuple[dict[int, str], str]:
         """Return the hash of each voter that answers, and why some of these hashes are missing."""
-        found = self.digests([*filter(observed.status, observed.membership.voters)], None, wait_s=wait_s)
-        errors = [f"node {node}: {one.message}" for node, one in found.items() if isinstance(one, CtlError)]
-        return {node: one.digest for node, one in found.items() if isinstance(one, DigestReply)}, "; ".join(errors)
+        answering_voters = [node for node in observed.membership.voters if observed.status(node)]
+        replies = self.digests(answering_voters, None, wait_s=wait_s)
+        errors = [f"node {node}: {one.message}" for node, one in replies.items() if isinstance(one, CtlError)]
+        return {node: one.digest for node, one in replies.items() if isinstance(one, DigestReply)}, "; ".join(errors)
 
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, NodeSettings | CtlError]:  # noqa: ARG002
         return {}
@@ -227,7 +236,7 @@ class EtcdClient:
             try:
                 self.add_urls([peer_url], as_learner=True)
             except CtlError as error:
-                if error.code not in _PASSING or not again():
+                if error.code not in _TEMPORARY_ERRORS or not again():
                     raise
             members = self.members()
         initial = initial_cluster_of(members, {added.id: name})
@@ -250,7 +259,7 @@ class EtcdClient:
         """Remove a member. If the member leads, transfer leadership first."""
         request = encode({1: self._poller.members[node].id})
         self._leader_as_planned(expect)
-        leader = self._away_from(node)
+        leader = self._move_leadership_off(node)
         self._change("Cluster/MemberRemove", request, wait_s)
         return _agreed("remove_member", leader)
 
@@ -293,7 +302,7 @@ class EtcdClient:
             return None
 
     def check_login(self, url: str) -> None:
-        """Raise the login's error if a member runs at a URL, but tells nothing because the login did not finish."""
+        """Raise the login's error if a member runs at a URL, but gives no status because a login needs a leader."""
         reply = or_error(self._status_at, url)
         if isinstance(reply, CtlError) and reply.code == "no_leader":
             raise reply
@@ -331,7 +340,7 @@ class EtcdClient:
             raise CtlError("precondition_failed", "the key was changed meanwhile")
         return models.WriteReply(revision=header_of(reply).revision)
 
-    def _away_from(self, node: int) -> NodeStatus:
+    def _move_leadership_off(self, node: int) -> NodeStatus:
         """Transfer leadership from `node` to another voter, if there is one, and return the leader.
 
         Raises:
@@ -414,7 +423,7 @@ class EtcdClient:
         if stalls:
             message = f"refused to defragment node {node}: {listed(stalls)}"
             raise CtlError("refused", message, hint=see("doctor"), rule_ids=["all-caught-up"])
-        self._away_from(node)
+        self._move_leadership_off(node)
         before = self._status(node).size_bytes
         url = self._poller.urls[node]
         try:
@@ -468,7 +477,7 @@ class EtcdClient:
 
     def snapshot_pieces(self, node: int) -> Iterator[bytes]:
         """Yield the snapshot of a member: the database, followed by the database's SHA-256."""
-        self._status(node)
+        self._status(node)  # raises if another member answers at this URL
         for message in self._channels.stream(self._poller.urls[node], "Maintenance/Snapshot", within_s=_REWRITE_S * 6):
             yield from blobs(decode(message), 3)
 
@@ -530,21 +539,23 @@ class EtcdClient:
 def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bool) -> dict[int, DigestReply | CtlError]:
     """Keep the hashes with the most frequent revision and compaction. Replace the other hashes with errors.
 
-    If the members rested at one log entry, a hash of another revision is kept too, as it shows different data.
+    Members that have applied the same entry (`is_at_rest`) must have the same revision. A hash of another revision
+    then shows different data, so it is kept, with the common revision as its index.
     """
-    found = dict(replies)
+    comparable = dict(replies)
     hashes = {node: one for node, one in replies.items() if isinstance(one, DigestReply)}
     if not hashes:
-        return found
+        return comparable
+    # The part of a digest after the dash is the revision of the last compaction.
     places = {node: (one.index, one.digest.partition("-")[2]) for node, one in hashes.items()}
     common_revision, common_compacted = statistics.mode(places.values())
     for node, (revision, compacted) in places.items():
         if is_at_rest and revision != common_revision:
-            found[node] = msgspec.structs.replace(hashes[node], index=common_revision)
+            comparable[node] = msgspec.structs.replace(hashes[node], index=common_revision)
         elif revision != common_revision or compacted != common_compacted:
             message = f"its hash (revision {revision}, compacted at {compacted}) cannot be compared with the other hashes"
-            found[node] = CtlError("digest_not_available", message, hint="run the command again")
-    return found
+            comparable[node] = CtlError("digest_not_available", message, hint="run the command again")
+    return comparable
 
 
 def _unfinished_defragmentation(node: int, cause: CtlError, *, is_silent: bool) -> CtlError:

@@ -2,9 +2,11 @@
 
 The id of a cluster is no proof of identity, because etcd derives the id from the initial members. An initial
 member that starts empty has the old id, and so has a cluster that etcdutl has restored. But in both cases the
-revision has gone back. So the highest revision is remembered too, and the earlier members are remembered
-until the cluster has that revision again. A revision counts only once a majority of the voters has reached it,
-because a corrupt member may report any revision.
+revision is lower than before: it has *gone back*.
+
+So the highest revision is remembered too. While the cluster's revision is lower, raftctl keeps its record of the
+earlier members. A revision is remembered only once a majority of the voters has reached it, because a corrupt member
+may report any revision.
 """
 
 from __future__ import annotations
@@ -127,7 +129,11 @@ class Identity:
 
 
 def _has_gone_back(before: KnownCluster, peers: Mapping[int, tuple[str, ...]], revision: int, *, is_latest: bool) -> bool:
-    """Return whether the revision has gone back now, or went back earlier and the cluster has not recovered since."""
+    """Return whether the cluster counts as gone back, given the highest `revision` of a poll.
+
+    A lower revision counts only if a leader confirms it (`is_latest`), because the members that answer may merely
+    lag. Once gone back, the cluster stays so until it has both its earlier revision and most of its earlier voters.
+    """
     if revision < before.revision:
         return is_latest or before.went_back
     returned = [urls for urls in before.peers.values() if urls in peers.values()]

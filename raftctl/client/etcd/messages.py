@@ -1,6 +1,8 @@
 """The requests and replies of etcd, as far as raftctl uses them.
 
 Source: api/etcdserverpb/rpc.proto in etcd's repository.
+
+A message is encoded as a dict by field number. The numbers are those of that file.
 """
 
 from __future__ import annotations
@@ -116,7 +118,7 @@ def status_of(reply: bytes) -> Status:
         leader=number(fields, 4),
         committed=number(fields, 5),
         term=number(fields, 6),
-        applied=number(fields, 7) or number(fields, 5),
+        applied=number(fields, 7) or number(fields, 5),  # if no applied index is sent, use the committed one
         alarms=tuple((int(found[1] or 0), found[2].upper()) for found in _ALARM.finditer(errors)),
         in_use_bytes=number(fields, 9),
         is_learner=bool(number(fields, 10)),
@@ -197,7 +199,10 @@ def delete_request(key: bytes, *, if_revision: int | None) -> bytes:
 
 
 def _transaction(key: bytes, if_revision: int | None, operation: bytes) -> bytes:
-    """Return a transaction for a key with this revision. An absent key has the revision 0, and None is no condition."""
+    """Return a transaction that carries out `operation` only if the key has the revision `if_revision`.
+
+    An absent key has the revision 0. With None, the operation is unconditional.
+    """
     condition = b"" if if_revision is None else encode({2: _COMPARE_REVISION, 3: key, 6: if_revision})
     return encode({1: condition, 2: operation})
 

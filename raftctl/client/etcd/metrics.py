@@ -34,6 +34,7 @@ def metrics_of(text: str, now: float) -> Metrics:
 
 
 def _snapshot_attempts(text: str) -> dict[str, int]:
+    """Return the number of the attempt for each member to which a snapshot is being sent."""
     running = _by_receiver(text, "etcd_network_snapshot_send_inflights_total")
     failed = _by_receiver(text, "etcd_network_snapshot_send_failures")
     return {member: failed.get(member, 0) + 1 for member, count in running.items() if count}
@@ -50,17 +51,18 @@ def _value(text: str, name: str) -> float | None:
 
 
 def _p99(text: str, name: str) -> float | None:
+    """Return the 99th percentile of a histogram, interpolated within its bucket. The buckets' counts are cumulative."""
     found = re.findall(rf'^{name}_bucket\{{le="({_NUMBER}|\+Inf)"\}} ({_NUMBER})$', text, re.MULTILINE)
     buckets = sorted((float(bound), float(count)) for bound, count in found)
     if not buckets or buckets[-1][1] < _SAMPLES_MIN:
         return None
     rank = 0.99 * buckets[-1][1]
-    low = 0.0
-    below = 0.0
+    previous_bound = 0.0
+    previous_count = 0.0
     for bound, count in buckets:
         if count >= rank and math.isfinite(bound):
-            return low + (bound - low) * (rank - below) / (count - below)
+            return previous_bound + (bound - previous_bound) * (rank - previous_count) / (count - previous_count)
         if math.isfinite(bound):
-            low = bound
-            below = count
-    return low
+            previous_bound = bound
+            previous_count = count
+    return previous_bound

@@ -47,7 +47,7 @@ _REPORTED: Final = (
     "etcd",
 )
 """The fields of a node's status that have a meaning on etcd."""
-_OF_LOGIN: Final = frozenset({"no_leader", "unauthorized", "forbidden"})
+_LOGIN_ERRORS: Final = frozenset({"no_leader", "unauthorized", "forbidden"})
 _RESTORED_APART: Final = (
     "if the members were restored one by one, each is a cluster of its own: restore all of them from one snapshot"
 )
@@ -129,8 +129,8 @@ class Poller:
     def _needs_remembered_members(self, answers: _Answers) -> bool:
         """Return whether to ask the members that were last seen, because the endpoints may not show the whole cluster.
 
-        A runbook may have stopped the only endpoint, or an endpoint may have lost its data. These members are not
-        asked at the first contact if an endpoint belongs to another cluster.
+        A runbook may have stopped the only endpoint, or an endpoint may have lost its data. But if an endpoint
+        belongs to another cluster at the command's first contact, the remembered members are not asked.
         """
         if answers.foreign and not self.identity.is_in_use:
             return False
@@ -151,6 +151,7 @@ class Poller:
 
     def _observation(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
         """Remember the members and where they answered. Return a row for each member, then the other rows."""
+        # A member that started empty may have formed a cluster of its own, which has the same ids.
         split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and len(listed) > 1}
         replies = [reply for reply in answers.own if reply.member_id not in split_off]
         reply_of = _best_replies(replies)
@@ -164,13 +165,13 @@ class Poller:
         rows = []
         for member in sorted(members, key=lambda member: numbers[member.id]):
             if member.id in split_off:
-                rows.append(_alone(split_off[member.id], member, view))
+                rows.append(_split_off_row(split_off[member.id], member, view))
             elif member.id in reply_of:
-                rows.append(self._answering(reply_of[member.id], member, view))
+                rows.append(self._answering_row(reply_of[member.id], member, view))
             else:
-                rows.append(_silent(answers.failed, member, view))
+                rows.append(_silent_row(answers.failed, member, view))
         rows += self._foreign_rows(answers, members, answering=reply_of.keys())
-        rows += [_unlisted(reply) for member_id, reply in reply_of.items() if member_id not in numbers]
+        rows += [_unlisted_row(reply) for member_id, reply in reply_of.items() if member_id not in numbers]
         rows += self._failed_endpoints(answers.failed, members)
         went_back_from = self._learn(members, [reply.status for reply in replies])
         return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
@@ -180,13 +181,13 @@ class Poller:
         of_absent = [url for member in members if member.id not in answering for url in member.client_urls]
         expected = {*self.endpoints, *of_absent}
         hint = _RESTORED_APART if answering else self.identity.hint
-        return [_foreign(reply, answers.meant, hint) for reply in answers.foreign if reply.url in expected]
+        return [_foreign_row(reply, answers.meant, hint) for reply in answers.foreign if reply.url in expected]
 
     def _failed_endpoints(self, failed: Mapping[str, NodeError], members: Sequence[Member]) -> list[NodeReport]:
         """Return a row for each endpoint that has failed and is no member's URL."""
         shown = set(self.endpoints)
         if not members:  # a remembered member whose login fails says more than an endpoint that is down
-            shown |= {url for url, error in failed.items() if error.code in _OF_LOGIN}
+            shown |= {url for url, error in failed.items() if error.code in _LOGIN_ERRORS}
         of_members = {host_and_port(url) for member in members for url in member.client_urls}
         return [
             NodeReport(node_id=None, management=url, error=error)
@@ -195,7 +196,7 @@ class Poller:
         ]
 
     def _learn(self, members: Sequence[Member], statuses: Sequence[Status]) -> int:
-        """Pass a poll to `Identity.learn`, and return the result."""
+        """Let `Identity.learn` remember this poll. Return the revision that the cluster went back from, or 0."""
         if not members:
             return 0
         numbers = self.numbers
@@ -246,11 +247,13 @@ class Poller:
             members = members_of(listing)
             own_urls = [one for member in members if member.id == status.header.member for one in member.client_urls]
             sightings.note(f"{status.header.cluster:x}", own_urls)  # the endpoint may differ from the member's own URLs
-            return Reply(url, status, members, is_balancer=header_of(listing).member not in {0, status.header.member})
+            # A balancer shows itself by sending the two calls to different members. A learner's empty listing has id 0.
+            is_balancer = header_of(listing).member not in {0, status.header.member}
+            return Reply(url, status, members, is_balancer=is_balancer)
         except ValueError as error:
             raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error
 
-    def _answering(self, reply: Reply, member: Member, view: _View) -> NodeReport:
+    def _answering_row(self, reply: Reply, member: Member, view: _View) -> NodeReport:
         status = self._status(member, reply.status, view)
         document = msgspec.to_builtins(status, str_keys=True)
         raw = {"engine": "etcd"} | {key: document[key] for key in _REPORTED if document[key] is not None}
@@ -345,10 +348,10 @@ def _address(member: Member) -> models.Address:
 def _best_replies(replies: Sequence[Reply]) -> dict[int, Reply]:
     """Return one reply for each member id: the first direct reply, or else the first that came through a balancer."""
     best_first = sorted(replies, key=lambda reply: reply.is_balancer)
-    return {reply.member_id: reply for reply in reversed(best_first)}
+    return {reply.member_id: reply for reply in reversed(best_first)}  # the last reply of a member wins
 
 
-def _silent(failed: Mapping[str, NodeError], member: Member, view: _View) -> NodeReport:
+def _silent_row(failed: Mapping[str, NodeError], member: Member, view: _View) -> NodeReport:
     node = view.numbers[member.id]
     error_at = {host_and_port(url): error for url, error in failed.items()}
     errors = [error_at[place] for place in map(host_and_port, member.client_urls) if place in error_at]
@@ -361,12 +364,12 @@ def _silent(failed: Mapping[str, NodeError], member: Member, view: _View) -> Nod
     return view.row(member, view.membership.nodes[node].management, error=error)
 
 
-def _foreign(reply: Reply, meant: str, hint: Hint) -> NodeReport:
+def _foreign_row(reply: Reply, meant: str, hint: Hint) -> NodeReport:
     message = f"answers as a member of the cluster {reply.cluster_id}, not of the expected cluster {meant}"
     return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, Advice(hint)))
 
 
-def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
+def _split_off_row(reply: Reply, member: Member, view: _View) -> NodeReport:
     """Return the row of an initial member that started empty, and so formed a cluster of its own with the old ids."""
     node = view.numbers[member.id]
     is_empty = reply.status.header.revision <= 1
@@ -377,7 +380,7 @@ def _alone(reply: Reply, member: Member, view: _View) -> NodeReport:
     return view.row(member, reply.url, error=NodeError("other_cluster", detail, Advice(advice, lost)))
 
 
-def _unlisted(reply: Reply) -> NodeReport:
+def _unlisted_row(reply: Reply) -> NodeReport:
     """Return the row of a member that is in no member list: a learner that is the only endpoint, or a removed member."""
     message = "answers, but is no longer a member"
     hint = Advice(Command("context refresh"))

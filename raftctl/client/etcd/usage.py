@@ -37,8 +37,12 @@ _ESTIMATING_S: Final = 2.0
 def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsage]:
     """Return the prefixes, the largest first.
 
-    All values are read for as long as `read_for_s`. After that each prefix is counted, and its size estimated
-    from one page. Keys that the counting does not reach in 2 s are counted under the prefix "".
+    The keys are read page by page, in three phases:
+
+    1. For `read_for_s`, every value is read, so the sizes are exact.
+    2. For `_ESTIMATING_S` more, the rest of each page's last prefix is only counted and then skipped. Its size is
+       estimated from the keys that were read.
+    3. Any keys that are left are counted together under the prefix "".
 
     Args:
         ask: Sends a range request, and returns the reply.
@@ -51,24 +55,26 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     sizes: Counter[bytes] = Counter()
     estimated: set[bytes] = set()
     estimates_from = time.monotonic() + read_for_s
-    first = _EVERY_KEY
+    start = _EVERY_KEY  # the first key that is not accounted for yet
     limit = _PAGE_KEYS_MIN
 
     def count(end: bytes) -> int:
-        return range_of(ask(range_request(first, end=end, serializable=True, count_only=True))).count
+        """Return the number of keys from `start` up to `end`."""
+        return range_of(ask(range_request(start, end=end, serializable=True, count_only=True))).count
 
     rest: list[PrefixUsage] = []
     while True:
-        reply = ask(range_request(first, end=_EVERY_KEY, limit=limit, serializable=True))
+        reply = ask(range_request(start, end=_EVERY_KEY, limit=limit, serializable=True))
         page = range_of(reply)
         prefix = b""
         for item in page.items:
             prefix = _prefix_of(item.key)
-            first = item.key + b"\0"
+            start = item.key + b"\0"
             keys[prefix] += 1
             sizes[prefix] += len(item.key) + len(item.value)
         if not page.has_more or not prefix:
             break
+        # The page size doubles, as long as a page of such values stays below `_PAGE_BYTES`.
         limit = max(_PAGE_KEYS_MIN, min(_PAGE_KEYS_MAX, 2 * limit, limit * _PAGE_BYTES // len(reply)))
         if time.monotonic() >= estimates_from + _ESTIMATING_S:
             rest = [PrefixUsage("", count(_EVERY_KEY), None, exact=False)]
@@ -80,7 +86,7 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
             estimated.add(prefix)
             if end == _EVERY_KEY:
                 break
-            first = end
+            start = end
             limit = _PAGE_KEYS_MIN
     return [
         PrefixUsage(prefix.decode("utf-8", "backslashreplace"), keys[prefix], size, exact=prefix not in estimated)
