@@ -29,7 +29,7 @@ class Effect(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         written: The number of items that it writes.
-        replaced: The number of written items that lose a newer value.
+        replaced: The number of written items whose present value is overwritten with an older one.
         deleted: The number of items that it deletes.
         is_cluster_wide: The change applies to all or most of the cluster's data.
     """

@@ -45,11 +45,12 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
         replays: The caller looks for writes that the cluster never had, not for old values.
     """
     last = about.last_log_id
-    if about.committed is None:
+    if about.committed is None:  # a backup of a running node
         return History(confirmed=last.index, possible=last.index, newer=last.index, shared=last.index)
     committed = about.committed.index
-    if any(status.cluster_id == about.cluster_id for status in statuses):
+    if any(status.cluster_id == about.cluster_id for status in statuses):  # a disk of this very cluster
         return History(confirmed=committed, possible=last.index, newer=committed, shared=committed)
+    # A disk of another cluster. If this cluster was recovered from that one, it knows the last entry that was kept.
     ends = [status.continues.get(about.cluster_id) for status in statuses]
     continued = next((end for end in ends if end is not None), None)
     if continued is None:

@@ -78,14 +78,14 @@ class Retention(NamedTuple):
         for each, date in zip(stored, dates, strict=True):
             if each.path == saved and date is not None:
                 now = min(now, date)
-        first = len(stored)
-        believed = now
+        first_recent = len(stored)
+        effective_date = now
         for position, date in reversed(list(enumerate(dates))):
             if date is not None and date <= now:  # a backup dated in the future takes the date of the next one
-                believed = date
-            if date is None or (now - believed).total_seconds() <= self.within_s:
-                first = position
-        return stored[first:]
+                effective_date = date
+            if date is None or (now - effective_date).total_seconds() <= self.within_s:
+                first_recent = position
+        return stored[first_recent:]
 
 
 def _time(text: str) -> dt.datetime | None:

@@ -44,12 +44,12 @@ _SHOWN_FROM_BYTES: Final = 8 * 1024 * 1024
 _MADE_POLL_S: Final = 30.0
 _BUSY_POLL_S: Final = 5.0
 _LAST_TRY_S: Final = 2.0
-"""With less time left a busy node is not asked again: a timeout would hide its answer."""
+"""A busy node is not asked again with less time left than this, because a timeout would then hide that it is busy."""
 _QUORUM_WITHIN_S: Final = 30.0
 _SAME_NODE_TRIES: Final = 3
 _RECORD_TRIES: Final = 20
 _NO_QUORUM: Final = frozenset({"no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"})
-_LOST: Final = frozenset(
+_NODE_FAILED: Final = frozenset(
     {
         "backup_not_found",
         "blank",
@@ -95,9 +95,11 @@ class Saved(NamedTuple):
     """A backup in a file.
 
     Attributes:
+        removed: The older backups that were deleted afterwards.
         others: For each other cluster with this name, the number of its backups in the directory.
-        resumed: An earlier command began the download.
-        up_to_date: The backup holds every write that was acknowledged before this command.
+        damaged: The backups in the directory that turned out to be damaged.
+        resumed: Whether an earlier command began the download.
+        up_to_date: Whether the backup holds every write that was acknowledged before this command.
     """
 
     node: int
@@ -185,7 +187,7 @@ class Saver:
                 self._session.output.warn(f"older backups cannot be listed: {error}")
             for path in target.damaged:
                 self._session.output.warn(f"{printable(str(path))} is damaged, and does not count towards --keep")
-        node = self._chosen(observed) if self._session.flags.dry_run else self._node
+        node = self._choose_node(observed) if self._session.flags.dry_run else self._node
         of_node = f" of node {node}" if node else ""
         return SavePlan(
             name="save_backup",
@@ -209,14 +211,14 @@ class Saver:
             CtlError: No node can make the backup, the download fails, or the file cannot be written.
         """
         observed = self._session.observe_with_leader()
-        begun = self._begun(target, observed)
+        begun = self._resume_or_clean_up(target, observed)
         is_resumed = begun is not None
         while True:
             if begun is None:
                 source = self._make(observed)
-                begun = self._part_for(target, source), source
+                begun = self._start_part_file(target, source), source
             part, source = begun
-            done = self._completed(part, source, is_resumed=is_resumed)
+            done = self._complete(part, source, is_resumed=is_resumed)
             if done is not None:
                 break
             begun = None
@@ -226,9 +228,11 @@ class Saver:
         self._drop(source)
         about = summary.about
         leader = observed.leader
+        # A resumed backup was made before this command, so it lacks any entry that was written since.
         has_all = not is_resumed or (leader is not None and index_of(leader.last_log) <= about.last_log_id.index)
         recording = record(self._session, summary, str(final.absolute()))
-        removed, others = self._pruned(target, about, final, plan, [] if recording.failure else plan.removed)
+        to_delete = [] if recording.failure else plan.removed
+        removed, others = self._prune(target, about, final, plan, to_delete)
         return Saved(
             node=source.node,
             summary=summary,
@@ -241,11 +245,11 @@ class Saver:
             up_to_date=about.current and has_all,
         )
 
-    def _completed(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
+    def _complete(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
         """Download the rest, verify the file and give it its final name. Return None to start over."""
         try:
             part.need(source.first.size_bytes)
-            summary = self._fetched(source, str(part.path), part.pieces(), part.size, part.append)
+            summary = self._fetch(source, str(part.path), part.pieces(), part.size, part.append)
             part.sync()
             _read_back(part, summary.sha256)
             final = part.path.with_suffix("")
@@ -254,8 +258,8 @@ class Saver:
             if error.code == "damaged" and is_resumed:
                 self._session.output.note(f"{printable(error.message)}; starting over")
                 self._drop(source)
-            elif error.code in _LOST:
-                self._next_node(source.node, error)
+            elif error.code in _NODE_FAILED:
+                self._note_failure(source.node, error)
             else:
                 if not part.path.exists():  # nothing is left to resume
                     self._drop(source)
@@ -266,7 +270,7 @@ class Saver:
             part.close()
         return summary, final
 
-    def _begun(self, target: Target, observed: Observation) -> tuple[PartFile, Source] | None:
+    def _resume_or_clean_up(self, target: Target, observed: Observation) -> tuple[PartFile, Source] | None:
         """Return an unfinished file whose download can be resumed, and remove the files that cannot be resumed."""
         for path in target.parts(observed.cluster):
             about = described(path)
@@ -299,7 +303,8 @@ class Saver:
             return False
         return about.left_out is None or self._skip_damaged
 
-    def _part_for(self, target: Target, source: Source) -> PartFile:
+    def _start_part_file(self, target: Target, source: Source) -> PartFile:
+        """Create the unfinished file of a download, and write the first part to it."""
         part = None
         try:
             part = PartFile(target.part_of(source.about))
@@ -314,7 +319,7 @@ class Saver:
             raise
         return part
 
-    def _pruned(
+    def _prune(
         self, target: Target, about: BackupDescription, saved: Path, plan: SavePlan, planned: list[Path]
     ) -> tuple[list[Path], dict[str, int]]:
         """Delete the planned files that are still expendable. Return the deleted files, and the number
@@ -356,9 +361,9 @@ class Saver:
         try:
             write(source.first.data)
             first = source.first.data
-            summary = self._fetched(source, "the output", iter([first]), len(first), write)
+            summary = self._fetch(source, "the output", iter([first]), len(first), write)
         except CtlError as error:
-            if error.code not in _LOST:
+            if error.code not in _NODE_FAILED:
                 self._drop(source)
                 raise
             message = f"node {source.node} failed during the download ({error.message}); the output is not a usable backup"
@@ -376,22 +381,24 @@ class Saver:
         """
         gives_up_at = time.monotonic() + _QUORUM_WITHIN_S
         while True:
-            node = self._chosen(observed)
+            node = self._choose_node(observed)
             try:
                 return self._made_by(node)
             except CtlError as error:
-                if error.code in _LOST:
-                    self._next_node(node, error)
+                if error.code in _NODE_FAILED:
+                    self._note_failure(node, error)
                 elif error.code not in _NO_QUORUM:
                     raise
                 elif time.monotonic() >= gives_up_at:
                     hint = "to save the data of one node without a quorum, add --stale"
                     raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
+                # `_choose_node` waits for a busy node. After any other error, pause here.
                 if error.code != "busy" and not self._session.deadline.again(every_s=0.5):
                     raise
             observed = self._session.observe()
 
-    def _chosen(self, observed: Observation) -> int:
+    def _choose_node(self, observed: Observation) -> int:
+        """Return the node to ask next. If only busy nodes are left, wait and consider all nodes again."""
         if self._node is not None:
             self._wait_for_busy()
             if observed.status(self._node) is None:
@@ -404,7 +411,7 @@ class Saver:
         except CtlError:
             if not self._wait_for_busy():
                 raise
-            return self._chosen(observed)
+            return self._choose_node(observed)
 
     def _wait_for_busy(self) -> bool:
         """If any node was busy with another backup, wait a moment and return True.
@@ -424,7 +431,7 @@ class Saver:
         self._failed = {}  # all nodes are asked again
         return True
 
-    def _next_node(self, node: int, error: CtlError) -> None:
+    def _note_failure(self, node: int, error: CtlError) -> None:
         """Record that a node failed, so that the next node is asked.
 
         Raises:
@@ -464,21 +471,25 @@ class Saver:
             return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
         return None
 
-    def _fetched(
-        self, source: Source, name: str, held: Iterator[bytes], size: int, take: Callable[[bytes], None]
-    ) -> Summary:
-        """Download the backup from byte `size` on, pass each part to `take`, and verify the whole
-        backup. `held` yields the first `size` bytes.
+    def _fetch(self, source: Source, name: str, held: Iterator[bytes], size: int, take: Callable[[bytes], None]) -> Summary:
+        """Download the rest of a backup, and verify the whole backup while it arrives.
+
+        Args:
+            name: What error messages call the backup.
+            held: Yields the bytes that were downloaded already.
+            size: The number of those bytes. The download continues there.
+            take: Is called with each part that arrives, to write it.
 
         Raises:
             CtlError: `damaged`, or the download failed.
         """
-        last = source.first
+        last = source.first  # the latest part; only the final part is sure to carry the checksum
 
         def rest() -> Iterator[bytes]:
             nonlocal last
             done = size
-            for last in self._rest(source, size):
+            for part in self._rest(source, size):
+                last = part
                 take(last.data)
                 done += len(last.data)
                 bar.update(done, max(done, last.size_bytes), "bytes")
@@ -573,10 +584,11 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
     why = ""
     for _ in range(_RECORD_TRIES):
         try:
-            known, revision = record_and_revision(session)
-            if known is not None and _is_later(known, revision or 0, mine):
+            recorded, revision = record_and_revision(session)
+            if recorded is not None and _is_later(recorded, revision or 0, mine):
                 session.output.note(
-                    f"this backup was not recorded, because a newer one already is: entry {known.last_log_id.index}, {printable(known.path)}"
+                    "this backup was not recorded, because a newer one already is: "
+                    f"entry {recorded.last_log_id.index}, {printable(recorded.path)}"
                 )
                 return Recording(is_recorded=False)
             request_id = secrets.token_hex(16)
@@ -594,10 +606,12 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
     return Recording(is_recorded=False, failure=why)
 
 
-def _is_later(known: BackupRecord, revision: int, mine: BackupRecord) -> bool:
+def _is_later(recorded: BackupRecord, revision: int, mine: BackupRecord) -> bool:
     """Return whether the recorded backup is newer than `mine`.
 
     `revision` is the log index at which the record was written. A record is believed only if it was written
     after the last entry of the backup that it describes.
     """
-    return known.is_of(mine.cluster_id) and known.last_log_id > mine.last_log_id and known.last_log_id.index < revision
+    return (
+        recorded.is_of(mine.cluster_id) and recorded.last_log_id > mine.last_log_id and recorded.last_log_id.index < revision
+    )

@@ -33,8 +33,9 @@ from raftctl.text import human_bytes
 
 PART_SUFFIX: Final = ".part"
 FREED_BYTES: Final = 8 * 1024 * 1024
+"""The space of a deleted file is freed in steps of this size."""
 _FREED_PAUSE_S: Final = 0.005
-"""The pause is fixed, because raftctl cannot see whether a node on the same disk is busy."""
+"""The pause between those steps. It is fixed, because raftctl cannot see whether a node on the same disk is busy."""
 _READ_BYTES: Final = 1024 * 1024
 _FREE_BYTES_MIN: Final = 1024 * 1024
 _FULL: Final = "free space there, or choose another location"
@@ -118,7 +119,7 @@ class Target:
             keep: Which backups of that cluster stay.
             forget: The beginning of the id of another cluster, none of whose backups stay.
             saved: The new backup, or None if it is not made yet.
-            current: The new backup is not stale.
+            current: Whether the new backup has every acknowledged write, as opposed to one saved with `--stale`.
 
         Raises:
             OSError: The directory cannot be read.
@@ -135,6 +136,7 @@ class Target:
         """Return the backups that `keep` gives up. If no backup is `saved` yet, the planned one counts as the latest."""
         now = dt.datetime.now(dt.UTC)
         if saved is None and stored:
+            # The planned backup has no file yet, so the directory's own path stands for it.
             about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
             stored = [*stored, Stored(self.path, about)]
         return keep.expired(stored, saved or self.path, now, self._is_intact)
@@ -188,8 +190,9 @@ def described(path: Path) -> BackupDescription | None:
 
 
 def delete(path: Path) -> None:
-    """Delete a file, and free its space in steps, because freeing much at once stalls syncs on the same
-    disk. A file that has a hard link, or that another process reads, is only unlinked.
+    """Delete a file, and free its space in steps, because freeing much at once stalls syncs on the same disk.
+
+    A file that has a hard link, or that another process reads, is only unlinked.
 
     Raises:
         OSError: The file system reports an error.
@@ -241,7 +244,7 @@ class PartFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        with self._written():
+        with self._reporting_write_errors():
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -253,10 +256,10 @@ class PartFile:
         except OSError:
             pass  # some network file systems have no locks
         self.size = os.fstat(self._descriptor).st_size
-        self._unwritten = 0
+        self._unflushed_bytes = 0
 
     def start_over(self) -> None:
-        with self._written():
+        with self._reporting_write_errors():
             os.ftruncate(self._descriptor, 0)
         self.size = 0
 
@@ -276,20 +279,20 @@ class PartFile:
 
     def append(self, data: bytes) -> None:
         """Append data, and flush it in steps. One large sync would stall a node on the same disk."""
-        with self._written():
+        with self._reporting_write_errors():
             view = memoryview(data)
             while view:
-                count = os.pwrite(self._descriptor, view[: WRITE_BEHIND_BYTES - self._unwritten], self.size)
+                count = os.pwrite(self._descriptor, view[: WRITE_BEHIND_BYTES - self._unflushed_bytes], self.size)
                 view = view[count:]
                 self.size += count
-                self._unwritten = (self._unwritten + count) % WRITE_BEHIND_BYTES
-                if not self._unwritten:
+                self._unflushed_bytes = (self._unflushed_bytes + count) % WRITE_BEHIND_BYTES
+                if not self._unflushed_bytes:
                     write_behind(self._descriptor)
                     _forget_cached(self._descriptor)
 
     def sync(self) -> None:
         """Make the file durable, and make later reads go to the disk."""
-        with self._written():
+        with self._reporting_write_errors():
             sync(self._descriptor)
         _forget_cached(self._descriptor)
 
@@ -312,7 +315,7 @@ class PartFile:
             is_mounted = error.errno in {errno.EBUSY, errno.EXDEV}
             hint = "if it is a mounted file, mount its directory instead" if is_mounted else _ELSEWHERE
             raise _failed(final, f"cannot be replaced: {error.strerror}", hint) from error
-        with self._written():
+        with self._reporting_write_errors():
             sync_directory(final.parent)
 
     def remove(self) -> None:
@@ -324,7 +327,8 @@ class PartFile:
         os.close(self._descriptor)
 
     @contextlib.contextmanager
-    def _written(self) -> Iterator[None]:
+    def _reporting_write_errors(self) -> Iterator[None]:
+        """Turn an `OSError` into `target_failed`. If the disk is full, also remove the file."""
         try:
             yield
         except OSError as error:

@@ -1,10 +1,10 @@
 """Compares the state machines of all nodes by their digests at one log entry.
 
-Idle nodes are at the same entry anyway. While writes are in progress, the leader appends an empty entry
-as a marker, and every node computes its digest at that entry.
+Idle nodes are at the same entry anyway; they are *at rest*. While writes are in progress, the leader appends an
+empty entry as a marker (a *mark*), and every node computes its digest at that entry.
 
 Nodes that run different versions of an application may hold the same data in different forms, so
-a node can only differ from nodes with the same program.
+a node can only differ from nodes with the same *program*, which identifies the version.
 """
 
 from __future__ import annotations
@@ -98,6 +98,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_tied(self) -> bool:
+        """Whether the most common digest has no more nodes behind it than another, so that it may be the wrong one."""
         return any(self.digests[node] == self.common for node in self.differing)
 
     @property
@@ -107,14 +108,17 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def missing(self) -> list[int]:
+        """The nodes that returned no digest."""
         return [node for node in self.answers if node not in self.digests]
 
     @property
     def unknown(self) -> list[int]:
+        """The nodes that returned no digest, and report no damage either."""
         return [node for node in self.missing if node not in self.damaged]
 
     @property
     def names(self) -> list[str]:
+        """The distinct digests, which `-o name` prints."""
         return sorted(set(self.digests.values()))
 
     @property
@@ -143,7 +147,7 @@ def compare(session: Session, at: int | None) -> Comparison:
         return Comparison(cluster=observed.cluster, index=index, marked=marked, answers={**down, **answers}, damaged=damaged)
 
     if at is not None:
-        return compared(_at(session, asked, at), at, marked=False)
+        return compared(_digests_at(session, asked, at), at, marked=False)
     can_mark = not session.flags.dry_run and observed.leader is not None
     rounds = _rounds_without_mark(observed, asked, can_mark=can_mark)
     answers, index = _at_rest(session, asked, rounds)
@@ -225,7 +229,7 @@ def _why_skipped(observed: Observation, node: int) -> str:
     return "does not answer, or its engine is stopped" if node in observed.down else ""
 
 
-def _at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
+def _digests_at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
     return session.client.digests(nodes, index, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))
 
 
@@ -236,9 +240,12 @@ def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
 
 
 def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answers, int | None]:
-    """Return the present digests. The index is None if the nodes are at different entries."""
+    """Ask for the present digests up to `rounds` times, until all are of one entry. Return them with its index.
+
+    The index is None if the nodes were never at the same entry, and 0 if no node returned a digest.
+    """
     for _ in range(rounds):
-        answers = _at(session, nodes, None)
+        answers = _digests_at(session, nodes, None)
         indexes = {reply.index for reply in answers.values() if isinstance(reply, DigestReply)}
         if len(indexes) == 1:
             return answers, indexes.pop()
@@ -260,20 +267,21 @@ def check_allowed(answers: Answers) -> None:
 
 
 def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
-    left = ROUNDS_MAX
+    """Append a marker entry, and return the digests at that entry with its index."""
+    rounds_left = ROUNDS_MAX
     while True:
         wait_s = session.deadline.server_wait_s(MARK_WAIT_S, is_needed=True)
-        left -= 1
+        rounds_left -= 1
         try:
             mark = session.engine.barrier([], digest=True, expect=None, wait_s=wait_s)
         except CtlError as error:
-            if left == 0 or error.code != "outcome_unknown":
+            if rounds_left == 0 or error.code != "outcome_unknown":
                 raise
             continue
         session.output.note(f"writes are in progress; comparing at entry {mark.log_id.index}")
-        answers = _at(session, nodes, mark.log_id.index)
+        answers = _digests_at(session, nodes, mark.log_id.index)
         errors = {one.code for one in answers.values() if isinstance(one, CtlError)}
-        if left == 0 or "digest_not_available" not in errors:
+        if rounds_left == 0 or "digest_not_available" not in errors:
             return answers, mark.log_id.index
 
 
@@ -368,13 +376,13 @@ def _sentence(verdict: Comparison) -> tuple[str, Tone]:
             Tone.WARN,
         )
     if verdict.missing:
-        known = list(verdict.digests)
-        if not known:
+        answering = list(verdict.digests)
+        if not answering:
             text = "no node returned a digest"
-        elif len(known) == 1:
-            text = f"only node {known[0]} returned a digest"
+        elif len(answering) == 1:
+            text = f"only node {answering[0]} returned a digest"
         else:
-            text = f"{len(known)} of {len(verdict.answers)} nodes are equal at {place}"
+            text = f"{len(answering)} of {len(verdict.answers)} nodes are equal at {place}"
         if verdict.unknown:
             text += f"; {node_list(verdict.unknown)} could not be checked"
         return text, Tone.WARN

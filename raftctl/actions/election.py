@@ -20,15 +20,16 @@ from raftctl.session import Session
 
 
 def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
-    """Start an election. Without a pre-vote the action is severe if there is a leader, because it deposes that leader.
+    """Start an election.
 
-    With `hands_over`, such an election is forced: the leader is first asked to hand over, and the node does not
-    campaign if it is known to be unable to win.
+    Without a pre-vote, the action is severe if there is a leader, because it deposes that leader. With `hands_over`,
+    an election without a pre-vote is *forced*: the leader is first asked to hand over, and the node does not campaign
+    if it is known to be unable to win.
     """
     status = reachable_status(observed, node)
     already_leads = observed.leads(node)
     if hands_over and _lacks_quorum(observed):
-        pre_vote = True  # it finds out whether the silent voters run, and raises no term if they do not
+        pre_vote = True  # a pre-vote finds out whether the silent voters run, and raises no term if they do not
     challenges = not pre_vote and not already_leads
     is_forced = challenges and hands_over
     deposes = challenges and observed.leader is not None

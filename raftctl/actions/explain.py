@@ -30,7 +30,14 @@ from raftctl.views.explanation import Case, DataToSend, Elections, Explanation, 
 
 
 class Meaning(msgspec.Struct, frozen=True, kw_only=True):
-    """What one kind of action adds to the explanation of its plan."""
+    """What one kind of action adds to the explanation of its plan.
+
+    Attributes:
+        effect: Sentences on what the action does.
+        cases: The quorum in situations that the action may lead to.
+        without: The nodes that are assumed to be down when the next election is explained.
+        voters: The voters after the action, if it changes them.
+    """
 
     effect: Sequence[Hint] = ()
     cases: Sequence[Case] = ()
@@ -113,12 +120,12 @@ def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     effect = ["the term increases even if the node loses"]
     if pre_vote:
         effect = ["nothing changes unless a quorum would vote for the node"]
-    back: Hint = ""
+    undo: Hint = ""
     if leader is not None and leader.node_id != node:
         effect.append("writes pause for about one election")
-        back = Command("trigger transfer-leader", to=leader.node_id)
+        undo = Command("trigger transfer-leader", to=leader.node_id)
     cases = _loss(observed, node, f"if node {node} fails right after it wins")
-    return Meaning(effect=effect, cases=cases, without=[node], undo=back)
+    return Meaning(effect=effect, cases=cases, without=[node], undo=undo)
 
 
 def _snapshot(observed: Observation, node: int) -> Meaning:
@@ -207,11 +214,11 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
         afterwards.append(Case(f"if node {fails} fails afterwards", quorum.count(observed, voters=voters, without=[fails])))
     joined = sorted(set(voters) - before)
     left = sorted(before - set(voters))
-    back: Hint = Command("member demote", joined[0]) if joined else ""
+    undo: Hint = Command("member demote", joined[0]) if joined else ""
     if left:
         again = "add it again as a learner, then" if isinstance(action.requested, requests.RemoveMember) else ""
-        back = Advice(again, Command("member promote", left[0]))
-    return Meaning(cases=[*during, *afterwards], voters=voters, undo=back)
+        undo = Advice(again, Command("member promote", left[0]))
+    return Meaning(cases=[*during, *afterwards], voters=voters, undo=undo)
 
 
 # -- shared ----------------------------------------------------------------------------------------

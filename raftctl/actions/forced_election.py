@@ -24,6 +24,7 @@ HANDOVERS: Final = 3
 """How often a handover is tried. One slow sync is enough to make a handover fail."""
 _PAUSE_S: Final = 0.3
 _MAY_PASS: Final = frozenset({"transfer_timed_out", "target_lagging", "target_refused", "election_lost"})
+"""The failures of a handover after which another try may succeed."""
 _CANNOT_WIN: Final = frozenset({"target_lagging", "target_unreachable", "target_refused", "not_voter", "node_not_found"})
 """The refusals of a handover whose cause would also defeat a campaign."""
 
@@ -46,6 +47,7 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
             return replace(reply, action=elected.action, node=node, requested=elected.requested)
         except CtlError as error:
             failure = error
+        # If leadership has moved before the first try, the confirmed plan is outdated. Later, our own try may be the cause.
         has_moved = failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
         is_plan_outdated = has_moved and attempt == 0
         if failure.outcome_unknown or session.deadline.is_over or is_plan_outdated:

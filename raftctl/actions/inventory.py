@@ -1,8 +1,9 @@
 """Compares the machines of a cluster's directory with the members, for `cluster apply` and `doctor`.
 
-A machine that is no member is either new or removed. The directory does not record a removal that was made in another
-copy, or by an earlier release. So the context's memory, the members' history, the node itself and a later member at its
-address count as evidence too.
+A machine that is not a member is either new or removed. The directory does not record a removal that was made in
+another copy of it, or by an earlier release. So four more things count as evidence of a removal: the context has seen
+the node as a member, the node itself has this cluster's log, a later member has its address, or the members' history
+records the removal.
 """
 
 from __future__ import annotations
@@ -49,8 +50,8 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
         return Inventory(members={}, new=in_use, removed={}, unclear=unclear, answering=set())
 
     members = _member_urls(observed, folder, described, in_use)
-    known = described | {node: url for node, url in notes.removed.items() if url}
-    others = {node: url for node, url in sorted(known.items()) if node not in members}
+    urls = described | {node: url for node, url in notes.removed.items() if url}
+    others = {node: url for node, url in sorted(urls.items()) if node not in members}
     answers = ask_nodes(session, observed, others)
 
     former = notes.former | remembered_members(session, observed).keys()
@@ -59,15 +60,15 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
     if others.keys() - former:
         former |= _removed_in_history(session, observed)
 
-    found = Inventory(members=members, new={}, removed={}, unclear={}, answering=answers.keys() & former)
+    inventory = Inventory(members=members, new={}, removed={}, unclear={}, answering=answers.keys() & former)
     for node, url in others.items():
         if node in former:
-            found.removed[node] = url
+            inventory.removed[node] = url
         elif node in in_use and _may_be_new(session, observed, node, url):
-            found.new[node] = url
+            inventory.new[node] = url
         else:
-            found.unclear[node] = url
-    return found
+            inventory.unclear[node] = url
+    return inventory
 
 
 def is_in_context(session: Session, url: str) -> bool:
@@ -89,7 +90,10 @@ def cluster_ids(observed: Observation) -> list[str]:
 
 
 def ask_nodes(session: Session, observed: Observation, urls: Mapping[int, str]) -> dict[int, NodeStatus | CtlError]:
-    """Return the answers of the nodes that run at their URLs. One with outdated tokens may answer with a refusal."""
+    """Return the answer of each node that still runs at its URL. URLs that now belong to a member are not asked.
+
+    A refusal of the credentials counts as the node's answer, because a removed node may have outdated tokens.
+    """
     taken = {host_and_port(address.management) for address in observed.membership.nodes.values()}
     urls = {node: url for node, url in urls.items() if host_and_port(url) not in taken}
     if not urls:
@@ -107,7 +111,10 @@ def ask_nodes(session: Session, observed: Observation, urls: Mapping[int, str]) 
 
 
 def _has_left(answer: NodeStatus | CtlError, observed: Observation) -> bool:
-    """Return whether a node has this cluster's log, and knows no later membership than the one that lacks it."""
+    """Return whether a node's answer shows that it was once a member.
+
+    Such a node has this cluster's log, and its membership is no newer than the cluster's, which lacks the node.
+    """
     if isinstance(answer, CtlError) or answer.cluster_id != observed.cluster_id or answer.last_log is None:
         return False
     return answer.membership.order <= observed.membership.order

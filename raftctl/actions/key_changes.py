@@ -31,7 +31,7 @@ _NAMES_IN_TEXT: Final = 5
 _IN_MEMORY_BYTES: Final = 8 * 1024 * 1024
 _LENGTH_BYTES: Final = 4
 _BATCH_KEYS_MAX: Final = 2000
-"""A write takes two operations, and a request at most 4,096."""
+"""A request may have at most 4,096 operations, and each key takes two: a check and the change."""
 _BATCH_BYTES_MAX: Final = 1024 * 1024 - 64 * 1024
 """The size of a batch as JSON. An endpoint accepts 1 MiB."""
 _PER_KEY_BYTES: Final = 160
@@ -40,8 +40,12 @@ _NO_SUCH_ROUTE: Final = frozenset({403, 404, 405})
 
 
 class Change(NamedTuple):
-    """A change to one key. `value` is None for a deletion, and `revision` is None if the cluster does
-    not have the key. `saved` is the revision of the key in a backup.
+    """A change to one key.
+
+    Attributes:
+        value: The new value, or None for a deletion.
+        revision: The key's revision when the plan was made, or None if the cluster did not have the key.
+        saved: The key's revision in a backup.
     """
 
     key: bytes
@@ -131,9 +135,11 @@ def key_progress(session: Session, title: str, total: int) -> ProgressBar:
 
 
 class KeyWriter:
-    """Carries out changes, and counts the acknowledged ones. `raced` has the keys that were skipped
-    because a client changed them after the plan was made. `created` has the keys of a deleted prefix that
-    were not in the plan.
+    """Carries out changes, and counts the acknowledged ones.
+
+    Attributes:
+        raced: The keys that were skipped, because a client changed them after the plan was made.
+        created: The keys under a deleted prefix that were kept, because a client created them after the plan.
     """
 
     def __init__(self, session: Session) -> None:
@@ -155,7 +161,8 @@ class KeyWriter:
         Raises:
             CtlError: A batch failed. Earlier batches stay written, and the message counts their keys.
         """
-        self._carry_out(map(self._write, _batches(changes)), changes, command, participle)
+        steps = map(self._write, _batches(changes))  # lazy: `_carry_out` drives the writes
+        self._carry_out(steps, changes, command, participle)
 
     def delete_prefix(self, prefix: bytes, upto_revision: int, planned: Changes, command: str) -> None:
         """Delete the keys with a prefix whose revision is at most `upto_revision`.
@@ -166,22 +173,26 @@ class KeyWriter:
         Raises:
             CtlError: As in `apply`.
         """
-        keys = (change.key for change in planned)
+        planned_keys = (change.key for change in planned)
         candidate: bytes | None = b""
 
         def count_kept(kept: Iterable[bytes]) -> None:
-            """Count each key as `raced` if it is in the plan, and otherwise as `created`. Both are in the order of keys."""
+            """Count each key as `raced` if it is in the plan, and otherwise as `created`.
+
+            The plan and the kept keys are both sorted, so `candidate` passes through the plan only once.
+            """
             nonlocal candidate
             for key in kept:
                 while candidate is not None and candidate < key:
-                    candidate = next(keys, None)
+                    candidate = next(planned_keys, None)
                 if candidate == key:
                     self.raced.add(key)
                 else:
                     self.created.add(key)
 
-        self._carry_out(map(count_kept, self._deletions(prefix, upto_revision)), planned, command, "deleted")
-        if self._has_lost_reply:  # the keys of that request are gone too, and nobody has counted them
+        steps = map(count_kept, self._deletions(prefix, upto_revision))  # lazy: `_carry_out` drives the deletions
+        self._carry_out(steps, planned, command, "deleted")
+        if self._has_lost_reply:  # the keys of that request are gone too, but no reply has counted them
             self.deleted = planned.count - self.raced.count
 
     def _deletions(self, prefix: bytes, upto_revision: int) -> Iterator[list[bytes]]:
@@ -199,7 +210,7 @@ class KeyWriter:
         try:
             while after is not None:
                 part = until_decided(session, ask)
-                session.changes.command = ""
+                session.changes.command = ""  # only the first request is entered into the history
                 self.deleted += part.deleted
                 after = part.next
                 yield part.kept
@@ -214,11 +225,11 @@ class KeyWriter:
             rows = [(key, revision) for key, _, revision in page.rows if not key.startswith(OWN_PREFIX)]
             for batch in _batches(Change(key, None, revision) for key, revision in rows if revision <= upto_revision):
                 self._write(batch)
-                yield []
+                yield []  # ends a step, so that each batch gets its own timeout
             yield [key for key, revision in rows if revision > upto_revision]
 
     def _carry_out(self, steps: Iterator[None], changes: Changes, command: str, participle: str) -> None:
-        """Run the steps that write `changes`. Each step has its own `--timeout`."""
+        """Run the steps that write `changes`. Advancing `steps` sends one request, which gets its own `--timeout`."""
         session = self._session
         session.changes.command = command
         try:
@@ -251,6 +262,7 @@ class KeyWriter:
         request_id = secrets.token_hex(16)
         change = batch[0]
         client = self._session.engine
+        # A value that is too large for JSON is sent alone, as a raw body.
         if len(batch) == 1 and change.value is not None and change.json_bytes > _BATCH_BYTES_MAX:
             revision = change.revision
             send = partial(client.kv_put, change.key, change.value, revision=revision, create=revision is None)
@@ -269,7 +281,7 @@ class KeyWriter:
             self._write(batch[:middle])
             self._write(batch[middle:])
         else:
-            self._session.changes.command = ""
+            self._session.changes.command = ""  # only the first request is entered into the history
             deleted = sum(change.value is None for change in batch)
             self.deleted += deleted
             self.written += len(batch) - deleted

@@ -1,14 +1,12 @@
 """Keys and values as lines of JSON, the format of `kv export` and `kv import`.
 
 A line has `key` or `key_base64`, and `value` or `value_base64`. Tabs before the closing brace mark the first
-and the last line of an export, so that a truncated export can be detected. To any JSON parser the tabs are
-white space, so programs and earlier versions of raftctl see only the keys.
+and the last line of an export, so that a truncated export can be detected. The first line has one tab, the last
+line has two, and the only line of an export has three. To any JSON parser the tabs are white space, so programs
+and earlier versions of raftctl see only the keys.
 
 A file is read to its end before any of it is used. SQLite sorts the lines in a temporary file, so the
 input may be a pipe, and may be larger than memory. The format is described in docs/internals/formats.md.
-
-The first line of an export has one tab before its closing brace, and the last line has two. If the
-export has only one line, that line has three tabs.
 
 Files without the tabs, such as the output of `jq`, are read as they are. `kv import` reads lines in any
 order, in UTF-8 or UTF-16, and skips empty ones. If a line has both the base64 and the text form of a
@@ -87,7 +85,9 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 def encode_line(key: bytes, value: bytes, *, first: bool = False, last: bool = False) -> bytes:
     """Return the line of a key, with its line feed."""
-    line = _encode(_Line(*_text_or_bytes(key), *_text_or_bytes(value)))
+    key_text, key_bytes = _text_or_bytes(key)
+    value_text, value_bytes = _text_or_bytes(value)
+    line = _encode(_Line(key=key_text, key_base64=key_bytes, value=value_text, value_base64=value_bytes))
     if not first and not last:
         return line + b"\n"
     tabs = (_FIRST if first else 0) + (_LAST if last else 0)
@@ -116,6 +116,7 @@ class ExportWriter:
 
 
 def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
+    """Return the data as (text, None), or as (None, bytes) if it is not UTF-8 or has a NUL byte."""
     try:
         return (None, data) if b"\0" in data else (data.decode(), None)
     except UnicodeDecodeError:
@@ -140,7 +141,8 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
             if text.isspace():
                 continue
             key, value = _parsed(text, name, number, seen)
-            if not database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount:
+            is_new = database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount
+            if not is_new:
                 first, other = database.execute("SELECT number, value FROM lines WHERE key = ?", (key,)).fetchone()
                 if other != value:
                     raise _wrong(name, number, f"line {first} has the same key with a different value", "remove one of them")
@@ -168,6 +170,7 @@ def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
 
 
 def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[bytes, bytes]:
+    """Return the key and the value of a line, and count the line in `seen`."""
     if len(text) > LINE_CHARACTERS_MAX:
         raise _wrong(name, number, f"the line has more than {LINE_CHARACTERS_MAX:,} characters")
     try:

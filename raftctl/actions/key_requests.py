@@ -38,7 +38,7 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
     try_for_s = session.timeout_s
     last: CtlError | None = None
     report_at: float | None = time.monotonic() + _REPORT_AFTER_S
-    unknown: CtlError | None = None
+    unknown: CtlError | None = None  # the last attempt that may have been carried out
     while True:
         try:
             return attempt()

@@ -27,7 +27,10 @@ def find_leftovers(session: Session, observed: Observation) -> Leftovers:
 
 
 def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterator[LostTimer]:
-    """Yield the timers that were installed only on removed machines, or that may have been."""
+    """Yield the timers that were installed only on removed machines.
+
+    A timer that has a token, but no note of its machine, is yielded too while a removed machine is not decommissioned.
+    """
     notes = notes_of(folder)
     has_unchecked_machine = any(node not in notes.decommissioned for node in removed)
     for name, timer in TIMERS.items():

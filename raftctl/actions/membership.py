@@ -204,6 +204,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
 def _of_voters(
     session: Session, observed: Observation, nodes: Sequence[int], voters: Collection[int], rules: list[Finding], role: Role
 ) -> Action:
+    """Return the action that changes the voters to `voters`, and thereby gives `nodes` the `role`."""
     retain = role is Role.LEARNER
     roles = by_count(len(nodes), f"a {role}", f"{role}s")
     return _change(
@@ -237,6 +238,16 @@ def _change(
     done: str,
     more: Sequence[Hint],
 ) -> Action:
+    """Return a membership change as an action, with the rules and the plan that all such changes share.
+
+    Args:
+        voters: The voters after the change.
+        rules: The rules of this particular change.
+        send: Sends the request, given the membership that the leader must still have.
+        is_done: Returns whether a poll shows the effect.
+        done: The sentence that reports the effect.
+        more: Further lines of the plan.
+    """
     leader = leader_of(session, observed)
     before = count(observed, voters=observed.membership.voters)
     after = count(observed, voters=voters)
@@ -249,7 +260,8 @@ def _change(
     lowers_tolerance = changes_voters and after.failure_tolerance < before.failure_tolerance
 
     def check_and_send() -> ActionReply:
-        if any(observed.is_up(node) for node in observed.membership.voters if node not in voters):
+        gives_up_working_voter = any(observed.is_up(node) for node in observed.membership.voters if node not in voters)
+        if gives_up_working_voter:
             enforce([_stores_fresh_entry(session, observed, voters)], what)
         return send(None if leader is None else same_members_as(leader))
 
@@ -276,9 +288,11 @@ def _change(
 def _stores_fresh_entry(session: Session, planned: Observation, voters: Collection[int]) -> Finding:
     """Check the rule `quorum-after` again, and count only the voters that store a new entry.
 
+    In an idle cluster, a voter whose disk hangs looks healthy. Only a new entry shows that.
+
     Raises:
-        CtlError: `precondition_failed` if the members of etcd have changed. Its client compares them only with
-            the last poll, which is no longer that of the plan.
+        CtlError: `precondition_failed` if the members of etcd have changed since the plan. etcd's client cannot
+            notice that afterwards, because it compares with the last poll, and this function polls again.
     """
     observe = partial(session.client.observe, full_timeout_for=[*filter(planned.is_up, planned.membership.voters)])
     limit_s = partial(session.deadline.server_wait_s, TIMEOUT_S, is_needed=True)

@@ -39,7 +39,7 @@ _CHECK_WAIT_S: Final = 600.0
 """The time limit for the last part, after which the node reads the whole backup and writes its state."""
 _RETRY_S: Final = 0.5
 _MAY_START: Final = frozenset({"", IS_IT_THERE, ENDPOINT_HINT})
-"""The hints of the errors that a node causes while it starts."""
+"""A node that is still starting causes errors with one of these hints. Any other hint names a lasting problem."""
 
 
 class RestorePlan(Plan, frozen=True, kw_only=True):
@@ -50,7 +50,7 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
         first: The node that gets the backup.
         cluster_id: The id of the new cluster. The id is derived from the backup and the first node's
             incarnation, so a node that was emptied again meanwhile would get a different id.
-        has_begun: An earlier command made the cluster, and nothing is uploaded.
+        has_begun: Whether an earlier command has created the cluster already, so that nothing is uploaded.
     """
 
     file: Path
@@ -71,6 +71,7 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         stream.seek(-_CHECKSUM_BYTES, 2)
         checksum = stream.read()
     statuses = _statuses(session, members)
+    # The new cluster's id follows from the backup and the first node. A node that already has that id got this backup.
     id_if_first = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
     begun = [node for node, status in statuses.items() if status.cluster_id == id_if_first[node]]
     first = begun[0] if begun else next(iter(members))
@@ -209,10 +210,11 @@ def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[
 
 
 def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:
-    """Return what runs at the other addresses of each cluster that shares an address with the members.
+    """Look for nodes that still run in an earlier cluster of these members.
 
-    The candidates are `clusters`, and every cluster that a context has reached. A remembered address
-    may have another use by now.
+    An earlier cluster is one that shares an address with the members, and its other addresses are polled. The
+    candidates are `clusters`, and every cluster that a context has reached. `survey` gets the latter separately,
+    because a remembered address may have another use by now.
     """
     reached = [[Address(management=url) for url in urls] for urls in known_members()]
     remembered = [address.management for address in _addresses_beside(members, reached)]
@@ -220,6 +222,7 @@ def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: S
 
 
 def _addresses_beside(members: Mapping[int, Address], clusters: Sequence[Sequence[Address]]) -> list[Address]:
+    """Return the other addresses of each cluster that shares an address with the members."""
     beside = []
     for addresses in clusters:
         if _overlap(addresses, members):

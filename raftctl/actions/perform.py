@@ -36,7 +36,7 @@ _OF_THE_CLUSTER: Final = frozenset(
     {"elect", "transfer_leader", "allow_next_revert", "add_learner", "set_address", "change_voters", "remove_member"}
 )
 """The actions whose result is about the whole cluster, whichever node replied."""
-_OF_ONE_NODE: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.REFUSED, ExitCode.DEGRADED, ExitCode.MISMATCH})
+_FAILURES_OF_ONE_NODE: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.REFUSED, ExitCode.DEGRADED, ExitCode.MISMATCH})
 """The failures that say nothing about the other nodes."""
 
 
@@ -93,7 +93,7 @@ def perform(session: Session, actions: Sequence[Action]) -> None:
     Raises:
         CtlError: The first action that was refused or not observed; `--confirm` names another cluster.
     """
-    if not _goes_ahead(session, actions):
+    if not _explain_or_approve(session, actions):
         return
     outcome = _Outcome()
     try:
@@ -105,7 +105,9 @@ def perform(session: Session, actions: Sequence[Action]) -> None:
 def perform_on_fit(
     session: Session, actions: Sequence[Action], left_out: Sequence[LeftOut], later: Command, *, strict: bool
 ) -> None:
-    """Carry out one action on each fit node. Any other node gets a warning and a row, and the exit code is then 10.
+    """Carry out one action on each node that is fit for it, and skip the other nodes.
+
+    A skipped node gets a warning and a row in the results, and makes the exit code 10.
 
     Args:
         left_out: The nodes that are known to be unfit.
@@ -117,9 +119,9 @@ def perform_on_fit(
     """
     for one in left_out:
         _warn_of_skipped(session, one)
-    if not _goes_ahead(session, actions):
+    if not _explain_or_approve(session, actions):
         return
-    outcome = _Outcome(skips=frozenset() if strict else _OF_ONE_NODE)
+    outcome = _Outcome(skips=frozenset() if strict else _FAILURES_OF_ONE_NODE)
     try:
         _do(session, actions, outcome)
     finally:
@@ -137,8 +139,8 @@ def perform_on_fit(
         session.exit_code = ExitCode.DEGRADED
 
 
-def _goes_ahead(session: Session, actions: Sequence[Action]) -> bool:
-    """Return whether to carry out the actions. `explain` and a dry run only show them."""
+def _explain_or_approve(session: Session, actions: Sequence[Action]) -> bool:
+    """Explain the actions, or have them approved. Return whether to carry them out."""
     if session.explains:
         explain_actions(session, _judged(session, actions))
         return False
@@ -155,7 +157,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
     Raises:
         CtlError: The first step that was refused or not observed; the results of earlier steps are printed.
     """
-    if not _goes_ahead(session, [whole]):
+    if not _explain_or_approve(session, [whole]):
         return
     outcome = _Outcome()
     try:
@@ -195,8 +197,9 @@ def show_rules(session: Session, findings: Sequence[Finding]) -> None:
 
 
 def by_default(session: Session, observed: Observation, chosen: int) -> int:
-    """Return the node for a command without `--node`. Warn if the only endpoint belongs to a different
-    node.
+    """Return `chosen`, the node on which a command without `--node` acts.
+
+    If the only endpoint is another node, the operator may have meant that node, and gets a warning.
     """
     endpoints = session.settings.endpoints
     address = observed.membership.nodes.get(chosen)
@@ -250,7 +253,7 @@ def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
             _await_effects(session, waiting, outcome.results, bar)
     if refused is None:
         return
-    # The node says that nothing was changed, because it does not know of the earlier requests.
+    # The node's message says that nothing was changed. That is wrong if earlier requests have succeeded.
     if refused.code == "precondition_failed" and (preparations or outcome.results):
         done = "a part of the plan was carried out" if outcome.results else "the snapshot was taken"
         message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
@@ -303,12 +306,13 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
     while waiting and not session.deadline.is_over:
         acting = [one.action.node for one in waiting if one.action.node is not None]
         observed = session.client.observe(full_timeout_for=acting)
-        waiting = _still_waiting(waiting, observed, results)
+        waiting = _collect_effects(waiting, observed, results)
         if not waiting:
             break
 
         if bar is not None:
             show_catch_up(bar, observed, waiting[0].action.catches_up or 0)
+        # Without an explicit --timeout, wait for as long as a node is still working on the request.
         if not session.has_timeout and any(one.action.works(observed) for one in waiting):
             session.deadline.restart()
         is_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
@@ -323,8 +327,8 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
     session.changes.seen()
 
 
-def _still_waiting(waiting: Sequence[_Sent], observed: Observation, results: list[ActionReply]) -> list[_Sent]:
-    """Return the requests whose effect a poll does not show. Add the results of the others to `results`."""
+def _collect_effects(waiting: Sequence[_Sent], observed: Observation, results: list[ActionReply]) -> list[_Sent]:
+    """Add the effects that a poll shows to `results`, and return the requests whose effect it does not show."""
     left = []
     for one in waiting:
         detail = one.action.seen(observed)
@@ -392,7 +396,7 @@ def sentence(reply: ActionReply) -> str:
 
 
 def _effect_text(reply: ActionReply) -> str | None:
-    """Return a sentence if `effective` says more than `detail`."""
+    """Describe a result by its structured fields. Return None for an action whose `detail` says it best."""
     effective = reply.effective
     requested = reply.requested
     acked = effective.get("acked_by")

@@ -78,9 +78,10 @@ def purge_log(
 
     Args:
         upto: The last entry to delete, or None for all entries that the snapshot covers.
-        everywhere: The command is for all nodes, so its hints are for all nodes too.
-        snapshots: The node takes a snapshot first if its present snapshot ends too early.
-        offers: A person confirms the plan, so it includes a snapshot that the request needs.
+        everywhere: Whether the command is for all nodes, so that its hints are for all nodes too.
+        snapshots: Whether the node takes a snapshot first if its present snapshot ends too early.
+        offers: Whether a person is asked to confirm the plan. The plan then offers a snapshot if the request
+            needs one, even without `snapshots`.
     """
     status = reachable_status(observed, node)
     extent = _extent(status, upto)

@@ -84,7 +84,8 @@ def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
         members=tuple(
             Member(node, address.raft, address.management) for node, address in sorted(choice.configuration.nodes.items())
         ),
-        # A removed node that still runs is no sign of a living majority. Without its start, it is told to stop.
+        # A start is one boot of a node. The start of a removed node is left out, so that the node is told to stop
+        # if it still runs, and is not taken for a sign that the old majority is alive.
         starts=tuple(start for start in _starts(choice.survivors) if not choice.was_removed(start.node_id)),
         skips_damaged=chosen.leaves_keys_out,
     )

@@ -4,10 +4,14 @@ key's current revision.
 Backup and cluster are read side by side, once, in the order of the keys. The changes go to a
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
 
-A disk whose log ends at or before the last entry that a recovery kept, or in an earlier term, has no committed
-write that the cluster lacks. After a restore without `--replace`, the logs cannot be compared: the disk's
-writes then need `--unconfirmed`, and its deletions are never repeated. The cluster keeps no record of deleted
-keys, so a restore can bring back a key that a client has since deleted.
+
+The backup may have been made from the disk of a node that was lost in a recovery. `--after` then *replays* the
+writes that the cluster lacks, and `History` says how the disk's log relates to the cluster's. If that log ends at or
+before the last entry that the recovery kept, or in an earlier term, it has no committed write that the cluster lacks.
+After a restore without `--replace`, the logs cannot be compared. The disk's writes then need `--unconfirmed`, and its
+deletions are never repeated.
+
+The cluster keeps no record of deleted keys, so a restore can bring back a key that a client has since deleted.
 
 A restore needs `--confirm` if it deletes keys, or if it selects all keys and overwrites any. It also
 needs `--confirm` to overwrite 100 or more keys that make up most of the backup.
@@ -59,7 +63,14 @@ class Request(NamedTuple):
 
 
 class Fate(enum.StrEnum):
-    """What happens to a key that differs. Only the first three fates change the key."""
+    """What happens to a key that differs. Only the first three fates change the key.
+
+    Attributes:
+        KEPT: A replay skips the key, because the cluster has a newer write of it.
+        UNCONFIRMED: The key is skipped, because its write or deletion may never have been committed.
+        ABANDONED: The key is skipped, because the recovery discarded the entry that wrote it.
+        LEFT: The backup lacks the key, but no deletions were asked for.
+    """
 
     ADDED = "added"
     REPLACED = "replaced"
@@ -88,11 +99,11 @@ def fate_of(change: Change, request: Request, history: History, end: int) -> Fat
     """
     if request.missing and change.revision is not None:
         return None
-    if change.saved is None:
+    if change.saved is None:  # only the cluster has the key
         return _fate_of_extra_key(change.revision or 0, request, history, end)
     if request.after is not None:
         if change.saved <= max(request.after, history.applied):
-            return None
+            return None  # written before the replayed part of the log
         if (change.revision or 0) > history.newer:
             return Fate.KEPT
     if change.saved > history.possible:
@@ -103,12 +114,14 @@ def fate_of(change: Change, request: Request, history: History, end: int) -> Fat
 
 
 def _fate_of_extra_key(revision: int, request: Request, history: History, end: int) -> Fate | None:
-    # A replay repeats only the deletion of a key that the cluster had before the replayed writes, in the same history.
+    """Return what happens to a key that the cluster has at `revision`, but the backup lacks."""
+    # A replay takes the key for deleted only if the disk once had it: the key was written before the replayed part of
+    # the log, while the two logs were still the same.
     if request.after is not None and revision > min(max(request.after, history.applied), history.shared):
         return None
     if not request.deletes:
         return Fate.LEFT
-    # a deletion leaves no revision, so it is confirmed only if the whole backup is
+    # A deletion leaves no revision, so it counts as committed only if the disk's whole log does.
     is_confirmed = request.after is None or history.confirmed == end
     return Fate.DELETED if is_confirmed or request.unconfirmed else Fate.UNCONFIRMED
 
@@ -256,18 +269,18 @@ def _in_words(effect: Effect) -> str:
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:
     """Yield the differences between two sequences of rows that are both sorted by key."""
-    old = next(wanted, None)
-    now = next(present, None)
-    while old is not None or now is not None:
-        if now is None or (old is not None and old.key < now.key):
-            assert old is not None
-            yield Change(old.key, old.value, None, old.revision)
-            old = next(wanted, None)
-        elif old is None or now.key < old.key:
-            yield Change(now.key, None, now.revision)
-            now = next(present, None)
+    saved = next(wanted, None)
+    current = next(present, None)
+    while saved is not None or current is not None:
+        if current is None or (saved is not None and saved.key < current.key):
+            assert saved is not None
+            yield Change(saved.key, saved.value, None, saved.revision)
+            saved = next(wanted, None)
+        elif saved is None or current.key < saved.key:
+            yield Change(current.key, None, current.revision)
+            current = next(present, None)
         else:
-            if old.value != now.value:
-                yield Change(old.key, old.value, now.revision, old.revision)
-            old = next(wanted, None)
-            now = next(present, None)
+            if saved.value != current.value:
+                yield Change(saved.key, saved.value, current.revision, saved.revision)
+            saved = next(wanted, None)
+            current = next(present, None)

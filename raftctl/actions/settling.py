@@ -21,14 +21,15 @@ _ELECTIONS: Final = 5
 _STALL_S: Final = 10.0
 """How long a busy disk may stall, however short the elections are."""
 _POLL_EVERY_S: Final = 0.2
-_OF_A_MOMENT: Final = TRANSIENT_RULES | {"target-reachable", "target-caught-up"}
+_MAY_PASS_SOON: Final = TRANSIENT_RULES | {"target-reachable", "target-caught-up"}
+"""The rules that a healthy cluster may fail for a moment."""
 
 
 class Settling:
     """The time that a cluster gets to settle.
 
-    The time is a few election timeouts, but at least `_STALL_S`, if waiting may help. Otherwise it is
-    `TRANSIENT_S`.
+    Every cluster gets `TRANSIENT_S`. One that is likely to settle (see `_may_settle`) gets a few election timeouts,
+    but at least `_STALL_S`.
     """
 
     def __init__(self, session: Session, first: Observation, most_s: float = math.inf) -> None:
@@ -92,7 +93,7 @@ def settled_plan(
     while True:
         action = plan(observed)
         failed = {one.rule for one in action.findings if one.verdict.refuses} - {*session.flags.override}
-        may_pass = bool(failed) and failed <= _OF_A_MOMENT and _may_settle(observed)
+        may_pass = bool(failed) and failed <= _MAY_PASS_SOON and _may_settle(observed)
         if not may_pass or not settling.again(observed):
             return action
         observed = observe()

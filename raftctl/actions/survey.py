@@ -7,7 +7,6 @@ therefore counts as down only if it accepts no connection.
 from __future__ import annotations
 
 from collections.abc import Collection
-from itertools import compress
 
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import call_all
@@ -30,7 +29,7 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
     statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
     identified = {status.advertised.raft for status in statuses.values()}
     answered = {host_and_port(url) for url in statuses}
-    reasons: dict[str, str] = {}
+    reasons: dict[str, str] = {}  # why no status came, for each address of a member that gave none
     for address in addresses:
         if host_and_port(address.management) in answered or (address.raft and address.raft in identified):
             continue
@@ -38,4 +37,7 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
         reasons |= {place: why for place in (address.management, address.raft) if place}
     timeout_s = session.settings.request_timeout_s
     listening = call_all(lambda place: accepts_connections(place, timeout_s), list(reasons)) if reasons else []
-    return SignsOfLife(statuses, dict(compress(reasons.items(), listening)))
+    unidentified = {
+        place: why for (place, why), is_listening in zip(reasons.items(), listening, strict=True) if is_listening
+    }
+    return SignsOfLife(statuses, unidentified)

@@ -40,7 +40,10 @@ from raftctl.text import human_seconds, listed, printable
 
 
 def foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre_vote: bool = False) -> list[Finding]:
-    """Return the refusals that are certain, so that the operator is not asked in vain. With `--yes` the node decides."""
+    """Return the refusals that the node is certain to give, so that the operator is not asked to confirm in vain.
+
+    With `--yes` there is no question, so the decision is left to the node.
+    """
     if session.flags.yes and not session.flags.dry_run:
         return []
     return foreseen_refusals(observed, status, pre_vote=pre_vote)
@@ -48,7 +51,7 @@ def foreseen(session: Session, observed: Observation, status: NodeStatus, *, pre
 
 @contextmanager
 def explaining_blank(observed: Observation, status: NodeStatus) -> Iterator[None]:
-    """Give the refusal of a node without data its cause and remedy, which that node cannot know."""
+    """Reword the error `blank` with the cause and the remedy. Only the whole cluster shows why a node has no data."""
     try:
         yield
     except CtlError as error:

@@ -76,7 +76,8 @@ class SnapshotSaver(Saver):
         if about.current:
             recording = record(self._session, summary, str(path.absolute()))
         self._warn_if_older(target, about)
-        removed, others = self._pruned(target, about, path, plan, [] if recording.failure else plan.removed)
+        to_delete = [] if recording.failure else plan.removed
+        removed, others = self._prune(target, about, path, plan, to_delete)
         return Saved(
             node=about.node_id,
             summary=summary,
@@ -109,7 +110,7 @@ class SnapshotSaver(Saver):
             raise CtlError("target_failed", f"{lost}; what was written is not a backup") from lost
         return about.node_id, about, sha256
 
-    def _chosen(self, observed: Observation) -> int:
+    def _choose_node(self, observed: Observation) -> int:
         return source_of(self._session, observed, self._node).node_id
 
     def _snapshot(self) -> tuple[BackupDescription, Iterator[bytes]]:

@@ -55,7 +55,7 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
     """Return the member that makes a snapshot: `node`, or the follower that is least behind.
 
     Args:
-        may_differ: Whether a member that may be corrupt is accepted with a warning.
+        may_differ: Whether a member whose data may differ from the majority's is accepted, with a warning.
 
     Raises:
         CtlError: `digest_mismatch` if the member, or every member, may be corrupt.
@@ -78,9 +78,10 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
 
 
 def _suspects(session: Session, observed: Observation, wanted: int | None) -> set[int | None]:
-    """Return the members that may be corrupt. The alarm decides only if the hashes say nothing.
+    """Return the members that may be corrupt: those whose hash no majority confirms.
 
-    A missing hash alone does not refuse the `wanted` member, because a busy cluster may be in doubt by chance.
+    If the hashes neither confirm a majority nor differ, the members with the alarm `corrupt` are returned instead.
+    The `wanted` member is not a suspect merely because its hash is missing, which happens by chance in a busy cluster.
     """
     hashes, why = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
     confirmed = agreeing(observed, hashes)
@@ -144,22 +145,23 @@ def verify(stream: BinaryIO, name: str) -> tuple[int, str]:
 def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str, hint: str) -> tuple[int, str]:
     """Pass the pieces of a snapshot to `write`, verify them, and return the snapshot's size and SHA-256.
 
-    A snapshot ends with the hash of all earlier bytes, so the last bytes are left out of the computed hash.
+    A snapshot ends with the hash of all earlier bytes. So the last 32 bytes that have arrived are held back in
+    `tail`, and the others are hashed.
 
     Raises:
         CtlError: `damaged` if the snapshot is truncated or the hash does not match.
     """
-    whole = hashlib.sha256()
-    digest = hashlib.sha256()
+    of_file = hashlib.sha256()
+    of_database = hashlib.sha256()
     tail = b""
     size = 0
     for piece in pieces:
         write(piece)
-        whole.update(piece)
+        of_file.update(piece)
         size += len(piece)
         tail += piece
-        digest.update(tail[:-_HASH_BYTES])
+        of_database.update(tail[:-_HASH_BYTES])
         tail = tail[-_HASH_BYTES:]
-    if size % _BLOCK_BYTES != _HASH_BYTES or digest.digest() != tail:
+    if size % _BLOCK_BYTES != _HASH_BYTES or of_database.digest() != tail:
         raise CtlError("damaged", f"{name} is truncated or damaged ({size} bytes)", hint=hint)
-    return size, whole.hexdigest()
+    return size, of_file.hexdigest()

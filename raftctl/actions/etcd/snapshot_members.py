@@ -26,7 +26,7 @@ _ELEMENTS_MAX: Final = 1000
 def members_in(database: bytes | mmap.mmap) -> list[Member]:
     """Return the members that a bbolt database of etcd lists, or an empty list if they cannot be read."""
     try:
-        (page_bytes,) = struct.unpack_from("<I", database, 24)
+        (page_bytes,) = struct.unpack_from("<I", database, 24)  # the page size, in the first meta page
         root = _newest_root(database, page_bytes)
         bucket, _end = dict(_leaves(database, root * page_bytes, page_bytes))[b"members"]
         (bucket_root,) = struct.unpack_from("<Q", database, bucket)
@@ -39,7 +39,8 @@ def members_in(database: bytes | mmap.mmap) -> list[Member]:
 
 
 def _newest_root(database: bytes | mmap.mmap, page_bytes: int) -> int:
-    """Return the root page of the later transaction. The first two pages each describe one."""
+    """Return the root page of the latest transaction. The first two pages each describe one transaction."""
+    # At byte 32 of such a page is its root page, and 24 bytes after that field is the id of its transaction.
     metas = [struct.unpack_from("<Q24xQ", database, page + 32) for page in (0, page_bytes)]
     _transaction, root = max((transaction, root) for root, transaction in metas)
     return int(root)
@@ -57,12 +58,12 @@ def _leaves(database: bytes | mmap.mmap, first: int, page_bytes: int) -> Iterato
         ValueError: The tree has too many elements.
         struct.error: A page lies outside the database.
     """
-    pages = [first]
-    seen = 0
+    pages = [first]  # byte offsets; the loop appends the children of branch pages
+    element_count = 0
     for page in pages:
         flags, count = struct.unpack_from("<HH", database, page + 8)
-        seen += count
-        if seen > _ELEMENTS_MAX:
+        element_count += count
+        if element_count > _ELEMENTS_MAX:
             raise ValueError("too many elements")
         for element in range(page + _HEADER_BYTES, page + _HEADER_BYTES * (count + 1), _HEADER_BYTES):
             if flags & _BRANCH:
