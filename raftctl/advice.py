@@ -98,7 +98,7 @@ class Command:
         options = _words(self.options)
         if any(one.startswith("-") and one != "-" for one in arguments):  # an argument would be taken for an option
             rest = [*options, "--", *arguments]
-        elif "config" in self.options:
+        elif "config" in self.options:  # by convention, `raft-engine` gets --config before its arguments
             rest = [*options, *arguments]
         else:
             rest = [*arguments, *options]
@@ -175,9 +175,10 @@ class Advice:
 
     def __init__(self, *parts: Hint | Step | None) -> None:
         steps: list[Step] = []
-        for before, part in zip((None, *parts), parts, strict=False):
+        for previous, part in zip((None, *parts), parts, strict=False):
             if isinstance(part, Command):
-                introduction = steps.pop().text if before and isinstance(before, str) else ""
+                follows_sentence = isinstance(previous, str) and previous != ""
+                introduction = steps.pop().text if follows_sentence else ""
                 steps.append(Step(introduction, part))
             elif isinstance(part, Advice):
                 steps += part.steps
@@ -196,7 +197,7 @@ class Advice:
 
     def with_commands(self, change: Callable[[Command], Command]) -> Advice:
         """Return the advice with each command replaced by `change(command)`."""
-        return Advice(*(Step(text, command and change(command)) for text, command in self.steps))
+        return Advice(*(Step(text, None if command is None else change(command)) for text, command in self.steps))
 
     def __str__(self) -> str:
         """Return all steps on one line, as in JSON. Only `Output` adds the options that choose the cluster."""

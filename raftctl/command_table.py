@@ -22,6 +22,7 @@ class Listed(enum.Enum):
     WITH_SUMMARY = enum.auto()
     BY_NAME = enum.auto()
     ON_ETCD = enum.auto()
+    """With its summary, but only if the engine is etcd."""
     NEVER = enum.auto()
     """Another command does the same."""
 
@@ -85,13 +86,13 @@ class Entry(NamedTuple):
         summary: The line in the list of commands. Groups and top-level commands need a summary. For a
             top-level command, the summary repeats the first line of the docstring.
         listed: How the help of its group shows the command.
-        default: The subcommand that runs if the next word names no subcommand. A group's only
-            subcommand also runs if no word follows.
+        default: The subcommand that runs if the next word names no subcommand. If no word follows, it runs only
+            if it is the group's only subcommand.
         example: The arguments of the example in the help.
-        uses: Further examples: the arguments, by the words that introduce them.
-        is_local: The command, or every command of the group, needs no endpoint and no credential from the
-            command line, whatever its options are. Advice then does not repeat them.
-        uses_context: A local command, or those of the group, reads the context. Advice repeats only `-c`.
+        uses: Further examples. Each key introduces an example, and its value holds the arguments.
+        is_local: Whether the command, or every command of the group, works without the options that choose a
+            cluster (endpoints and credentials). Advice that recommends the command leaves these options out.
+        uses_context: Whether a local command or group still reads the context, so that advice repeats `-c`.
         has_own_nodes: The group works on nodes that it starts itself, so its help ignores the context's engine.
         explains: `raftctl explain` offers the command.
         changes: The command may change the cluster or a file, so its plans and results have `data.changed`.
@@ -504,7 +505,7 @@ PREFERRED: Final = {
     **{path: f"trigger {path}" for path in _TRIGGERS if path != "purge-log"},
     "trigger purge-log": "purge-log",
 }
-"""The spelling of each trigger in hints, help and guides, by its other spelling. Both work."""
+"""Maps the other spelling of each trigger to the one that hints, help and guides use. Both spellings work."""
 
 
 def subcommands(path: str) -> list[str]:
@@ -534,7 +535,10 @@ def reaches_cluster(path: str) -> bool:
 
 
 def repeated_options(path: str, typed: Mapping[str, object]) -> Mapping[str, object]:
-    """Return those of the options that chose a cluster which a recommended command needs too."""
+    """Return the options that advice must repeat when it recommends the command at `path`.
+
+    `typed` holds the options with which the operator chose the cluster.
+    """
     if reaches_cluster(path):
         return typed
     uses_context = path in COMMANDS and (COMMANDS[path].uses_context or _group_of(path).uses_context)

@@ -28,6 +28,7 @@ _TO_ANSWER_S: Final = 5.0
 """The default time limit of one request."""
 _IN_ALL: Final = "Give up after this time"
 _NAME: Final = "raftctl_takes"
+"""The attribute in which `timeout_means` marks the function of a command."""
 
 
 class Deadline:
@@ -53,6 +54,7 @@ class Deadline:
         self.option = option
         self.is_default = False
         self._repeats = seconds > 0
+        """Whether there is a deadline, so that a request may be repeated until it is reached."""
         self.restart()
 
     def excuse(self, seconds: float) -> None:
@@ -95,8 +97,8 @@ class Deadline:
         0 means that the node must reply at once.
 
         Args:
-            is_needed: The request has no result without a wait. The one try of `--timeout 0` then
-                gets `most_s`.
+            is_needed: Whether the request is useless without a wait. With `--timeout 0`, its single try may
+                then wait for `most_s`.
         """
         if self.seconds <= 0.0:
             return most_s if is_needed else 0.0

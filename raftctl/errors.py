@@ -143,9 +143,13 @@ class CtlError(Exception):
         message: What failed, and where.
         reasons: Several causes, which are printed on one line each. `message` and JSON append the causes
             after a colon.
-        unchanged: The failed request changed nothing. The output says so, because only the session
-            knows whether an earlier request of the command changed something.
+        unchanged: Whether the failed request changed nothing. The output reports that, not the message, because
+            only the session knows whether an earlier request of the command changed something.
         hint: What to do next.
+        rule_ids: The rules that have refused the action.
+        status: The HTTP status of the node's reply, if there was one.
+        leader: The id and the URL of the leader, if the reply named one.
+        measured: Figures and causes behind the error, by name.
     """
 
     def __init__(

@@ -35,6 +35,7 @@ BASE_PORT: Final = 9101
 _RAFT_OFFSET: Final = 100
 """Peer ports are this much higher than management ports: 9101 and 9201, as in the documentation."""
 _STOP_S: Final = 15.0
+_TCP_LISTEN: Final = "0A"
 _STATE_FILE: Final = "sandbox.json"
 _CLIENT: Final = f"client-{CLUSTER}"
 _TLS: Final = """
@@ -122,7 +123,7 @@ class Sandbox:
             raise CtlError("config", f"{path} cannot be read: {error}", hint=f"remove {directory} by hand") from error
         for number in sandbox.state.nodes:
             if not sandbox.running(number):
-                sandbox._adopted(number)
+                sandbox._adopt_process(number)
         return sandbox
 
     @classmethod
@@ -211,7 +212,7 @@ class Sandbox:
         The process keeps running when raftctl exits.
         """
         with self._editing(number):
-            if self.running(number) or self._adopted(number):
+            if self.running(number) or self._adopt_process(number):
                 return False
             self.check_ports([number])
             self._write_missing_files(number)
@@ -229,8 +230,8 @@ class Sandbox:
             node.began = _began(process.pid) or 0
         return True
 
-    def _adopted(self, number: int) -> bool:
-        """Find a node's process whose pid was not saved, and return whether there is such a process.
+    def _adopt_process(self, number: int) -> bool:
+        """Find a node's process whose pid was not saved, and save the pid. Return whether there is such a process.
 
         The pid is missing if raftctl died right after starting the process. The node's lock file has the pid
         too. The process is ours if its arguments contain our configuration file.
@@ -251,7 +252,7 @@ class Sandbox:
         """Stop the process of a node with SIGTERM, then with SIGKILL. Return whether SIGTERM was enough."""
         was_graceful = True
         if not self.running(number):
-            self._adopted(number)
+            self._adopt_process(number)
         node = self.state.nodes[number]
         for how in (signal.SIGTERM, signal.SIGKILL):
             again = poll(_STOP_S, every_s=0.05)
@@ -303,7 +304,7 @@ class Sandbox:
             CtlError: A process has exited. The message has the last line of the node's log.
         """
         for number in self.state.nodes if numbers is None else numbers:
-            if not self.running(number) and not self._adopted(number):
+            if not self.running(number) and not self._adopt_process(number):
                 last_line = self.log_path(number).read_text("utf-8", "replace").strip().rpartition("\n")[2]
                 raise CtlError(
                     "unreachable", f"node {number} has exited: {last_line}", hint=f"its log is {self.log_path(number)}"
@@ -429,8 +430,9 @@ def listening_sockets(port: int, process: str = "self") -> frozenset[str]:
         with contextlib.suppress(OSError):
             for line in Path(f"/proc/{process}/net/{table}").read_text("ascii").splitlines()[1:]:
                 fields = line.split()
-                if fields[1].endswith(f":{port:04X}") and fields[3] == "0A":
-                    found.add(f"socket:[{fields[9]}]")
+                _slot, local_address, _remote_address, state = fields[:4]
+                if local_address.endswith(f":{port:04X}") and state == _TCP_LISTEN:
+                    found.add(f"socket:[{fields[9]}]")  # the inode, as the links in /proc/PID/fd name it
     return frozenset(found)
 
 

@@ -73,6 +73,7 @@ class Session:
         self.command = "status"
         """The name of the command in the table of commands, such as `member add`."""
         self.explains = False
+        """Whether the command runs under `raftctl explain`."""
         self.warns_of_credentials = True
         """Whether to warn about secrets that other users can read, and about expiring certificates.
 
@@ -80,7 +81,7 @@ class Session:
         """
         self.timeout_meaning = TimeoutMeaning()
         self.seen_lock: tuple[Observation | None, object] = None, None
-        """A poll, and the lock of the cluster that was read with it."""
+        """A cache of the cluster's lock: the poll with which the lock was read, and the lock."""
         self.seen: Observation | None = None
         """The last observation."""
         self.run_nested: Callable[[Command, Flags], tuple[Session, CtlError | None]]
@@ -106,7 +107,10 @@ class Session:
             self.assume_context(self._assumed)
 
     def assume_context(self, context: ContextEntry | None) -> None:
-        """Use a context that was derived from a cluster's directory, before the first use of `client`. None ends that."""
+        """Use a context that was derived from a cluster's directory. With None, use the ordinary settings again.
+
+        Call this before the first use of `client`.
+        """
         self._assumed = context
         self.settings = Settings(self.flags) if context is None else self.settings.assuming(context)
 
@@ -157,9 +161,10 @@ class Session:
         """The client of the cluster. In a dry run it sends GET requests only."""
         self._fall_back_to_directory()
         self._fall_back_to_plaintext()
-        found = self.ports_of_bare_hosts()
-        self.settings.endpoints = tuple(one for url in self.settings.endpoints for one in found.get(url, [url]))
-        context = cluster_id = None
+        urls_by_bare_host = self.ports_of_bare_hosts()
+        self.settings.endpoints = tuple(one for url in self.settings.endpoints for one in urls_by_bare_host.get(url, [url]))
+        context = None
+        cluster_id = None
         if self.settings.endpoints_are_of_context and self.settings.context is not None:
             context = self.settings.context_name
             cluster_id = self.settings.context.cluster_id
@@ -244,7 +249,11 @@ class Session:
         self.client = self._client(endpoints, ClusterIdentity(named=cluster_id))
 
     def pin_context(self, observed: Observation) -> None:
-        """Pin the context to a cluster that has replaced the context's cluster, if an endpoint leads to the new cluster."""
+        """Bind the context to the observed cluster, which has replaced the one that the context was for.
+
+        Nothing happens unless an endpoint of the context leads to the new cluster. A `cluster-id` that is written
+        in the context is not changed: the operator gets a warning instead.
+        """
         name = self.settings.context_name
         entry = self.settings.context
         leader = observed.leader
@@ -287,7 +296,7 @@ class Session:
         load_httpx()
         settings = self.settings
         self.changes.reason = self.flags.reason or self.changes.reason
-        is_own = tls is None
+        uses_own_credentials = tls is None
         if tls is None:
             always = settings.always_tls or not all(map(is_plain, endpoints))
             tls = Tls(settings.cacert, settings.cert, settings.key, always=always)
@@ -295,7 +304,7 @@ class Session:
             request_timeout_s=settings.request_timeout_s,
             poll_limit_s=settings.poll_timeout_s,
             deadline=self.deadline,
-            token=settings.token if is_own else None,
+            token=settings.token if uses_own_credentials else None,
             tls=tls,
             read_only=self.flags.dry_run,
             verbose=self.flags.verbose,
@@ -303,7 +312,7 @@ class Session:
         )
         if tls.always:
             http.check_tls()
-        if is_own and self.warns_of_credentials:
+        if uses_own_credentials and self.warns_of_credentials:
             self._warn_of_credentials(tls)
         return HttpClusterClient(http, endpoints, identity)
 
@@ -314,7 +323,8 @@ class Session:
         if row.etcd is None or row.instead:
             raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))
         settings = self.settings
-        if settings.has_default_endpoint and "client" not in self.__dict__:
+        is_first_client = "client" not in self.__dict__  # `cached_property` stores the client there
+        if settings.has_default_endpoint and is_first_client:
             self.output.note(f"there is no context and no endpoint, so this command uses {settings.endpoints[0]}")
         # A member may advertise an http URL. A login that began over TLS never goes there.
         logs_in_over_tls = settings.user is not None and all(url.startswith("https:") for url in endpoints)
@@ -386,11 +396,12 @@ class Session:
         election_ms = max((status.election_timeout_max_ms or 0.0 for status in observed.statuses), default=0.0)
         elections = Deadline(max(_ELECTIONS * election_ms / 1000, TRANSIENT_S))
         while observed.leader is None and observed.quorum.reached and not elections.is_over and self.deadline.again():
-            seen = self.client.observe(full_timeout_for=full_timeout_for)
-            # The poll was cut short, so the previous poll says more.
-            if not seen.statuses or (seen.leader is None and seen.quorum.unknown):
-                break
-            self.seen = observed = seen
+            polled = self.client.observe(full_timeout_for=full_timeout_for)
+            was_cut_short = not polled.statuses or (polled.leader is None and polled.quorum.unknown)
+            if was_cut_short:
+                break  # the previous poll says more
+            observed = polled
+            self.seen = polled
         return observed
 
     def node_id(self, typed: str) -> int:
@@ -439,17 +450,19 @@ class Session:
             confirm(self.settings, self.output, tier, question, cluster)
 
     def show_error(self, error: CtlError) -> None:
-        """Print the error that ends the command. A refusal is about one request. Only the session knows
-        the changes before that request, and whether the hint can be followed now.
+        """Print the error that ends the command, with what only the session knows.
+
+        The error is about one request. The session adds whether earlier requests have changed anything, and
+        whether the cluster's state allows the commands that the hint suggests.
         """
-        judged = None
+        workable_hint = None
         if not self.changes.has_changed and self.seen is not None and error.exit_code is ExitCode.REFUSED:
-            judged = workable(self.seen, error.hint)
+            workable_hint = workable(self.seen, error.hint)
         elif self.seen is None and error.exit_code in _WITHOUT_ACCESS:
             self._add_hint_of_credentials(error)
         if error.code == "unreachable" and (pod := self._pod_of_endpoints()):
             error.add_hint("to see whether the pods run", pod.kubectl("get", "pods"), first=True)
-        self.output.error(error, judged, after_change=self.changes.has_changed)
+        self.output.error(error, workable_hint, after_change=self.changes.has_changed)
 
     def _add_hint_of_credentials(self, error: CtlError) -> None:
         """Say which credentials were used, or were not, in a command that has reached no node."""

@@ -81,6 +81,7 @@ def interrupt(number: int, frame: FrameType | None) -> None:
     """
     if number == signal.SIGTERM:
         _sigterm_came.append(number)
+    # If an import is running anywhere on the stack, raise the signal again in a moment instead.
     while frame is not None:
         if frame.f_code.co_filename.startswith("<frozen importlib"):
             _handle(signal.SIGALRM, lambda *_: signal.raise_signal(number))

@@ -48,6 +48,7 @@ class LazyGroup(Group):
                 group.load_all()
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
+        # A placeholder without a summary has nothing to show in the help, so its command must be loaded.
         if cmd_name in self.commands and not self.commands[cmd_name].help:
             self.load(cmd_name)
         return super().get_command(ctx, cmd_name)
@@ -61,13 +62,13 @@ class LazyGroup(Group):
         if self._default and self._lacks_subcommand(ctx, args) and not ctx.resilient_parsing:
             args = [self._default, *args]
         if any(NODE_OPTION in one.opts for one in self.params):
-            _options, rest, _order = self.make_parser(ctx).parse_args(list(args))
+            _options, rest, _order = self.make_parser(ctx).parse_args(list(args))  # `rest` follows the options
             if rest and not self._means_command(our_spelling(rest[0])):
                 args = [*args[: -len(rest)], NODE_OPTION, *rest]
         return super().parse_args(ctx, args)
 
     def _lacks_subcommand(self, ctx: Any, args: list[str]) -> bool:
-        """Return whether the default subcommand was left out. Without any word, only a single subcommand is implied."""
+        """Return whether the default subcommand was left out. With no words, that holds only if it is the only one."""
         if not args:
             return len(self.commands) == 1
         return our_spelling(args[0]) not in {*self.commands, *ctx.help_option_names}
@@ -166,8 +167,14 @@ def _help(
         page = reference(whole_tree(), context)
     elif len(words) == 1 and words[0] in TOPICS:
         page = topic_page(words[0], context.command, context)
-    elif not words or (" ".join(words) in COMMANDS and " ".join(words).split() == words):
+    elif not words or _is_command(words):
         page = command_help(words, context)
     else:
         raise usage(f"there is no command {' '.join(words)}", see("", help=True))
     typer.echo(page.rstrip())
+
+
+def _is_command(words: list[str]) -> bool:
+    """Return whether the words name a command. One quoted word with a space in it does not."""
+    path = " ".join(words)
+    return path in COMMANDS and path.split() == words

@@ -166,10 +166,10 @@ def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None
 
 
 def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[Any]:
-    """Return the completions without duplicates of other commands, and without what the engine does not have.
+    """Return the completions that the help would list: without aliases, and without what the engine does not have.
 
-    An unlisted group, such as `snapshot`, has commands of its own, and is offered if nothing else fits.
-    The common options would bury a command's own options, so they are offered once a letter is typed.
+    An unlisted command that has subcommands, such as `snapshot`, is offered only if nothing else fits.
+    The common options would bury a command's own options, so they are offered only once a letter is typed.
     """
     path = _path(ctx)
     foreign = _of_other_engine(command, path, is_etcd=_names_etcd(ctx))
@@ -268,6 +268,7 @@ def _write_text(ctx: Any, formatter: Any) -> bool:
 
 def _as_typed(piece: str) -> str:
     """Return an argument as people write it: `NODE` for `{NODE}`, `[NAME]` for `[[NAME]]`."""
+    # Typer adds `...` to a repeatable argument, even if its metavar already has it.
     bare = piece.removesuffix("...") if "..." in piece[:-3] else piece
     while bare[:2] in {"[[", "{{"} or (bare[:1], bare[-1:]) == ("{", "}"):
         bare = bare[1:-1]
@@ -288,8 +289,8 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
         left, text = without_notation(record)
         if message := page.options.get(parameter.name):
             text = f"{message}  [required]" if parameter.required else message
-            for ours, theirs in page.metavars.items():
-                left = left.replace(ours, theirs)
+            for metavar, metavar_on_etcd in page.metavars.items():
+                left = left.replace(metavar, metavar_on_etcd)
         sections["Arguments" if parameter.param_type_name == "argument" else "Options"].append((left, text))
     for title, rows in sections.items():
         _write_section(formatter, title, rows)

@@ -102,13 +102,14 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
     wants_json = not _JSON_WORDS.isdisjoint(arguments)
     if wants_json:
         current.begin(Flags(output=OutputFormat.JSON))  # the line is invalid, but asks for JSON
+    # Typer reports a group without a subcommand as an error whose message is the group's help.
     if context is not None and message == context.get_help():
         if not wants_json:
             sys.stderr.write(message + "\n")
             return ExitCode.USAGE
         message = f"{context.command_path}: a command is missing"
     typed = _command_in(arguments)
-    # The command does not work on etcd, whatever its options are.
+    # If the command does not work on etcd at all, say that instead of correcting its options.
     if context is not None and typed and COMMANDS[typed].instead and is_for_etcd(context):
         refusal = CtlError("not_supported", f"{typed} does not work on etcd", hint=instead_on_etcd(typed))
         current.session.output.error(refusal)

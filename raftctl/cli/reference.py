@@ -44,7 +44,7 @@ def _tree(name: str, command: Any, context: Any, of_group: Container[tuple[str, 
         yield from _command(name, command, context, of_group)
     subcommands = getattr(command, "commands", {})
     counts = Counter(record for one in subcommands.values() for record in help_records(one, context, "option"))
-    shared = [record for record, count in counts.items() if count == len(subcommands) > 1]
+    shared = [record for record, count in counts.items() if count > 1 and count == len(subcommands)]
     if shared:
         yield from [f"### {name}", "", f"Every `{name}` command accepts:", "", *_listed(shared)]
     for sub, subcommand in subcommands.items():
@@ -97,7 +97,9 @@ def _command(name: str, command: Any, context: Any, of_group: Container[tuple[st
     if timeout := own_timeout(command):
         options.append(("--timeout TIME", timeout))
     yield from _listed([*help_records(command, context, "argument"), *options])
-    if panel_of(name.partition(" ")[0]) == "Main" and " -" in example_of(name):  # The guides show the other commands.
+    is_main = panel_of(name.partition(" ")[0]) == "Main"
+    has_options = " -" in example_of(name)
+    if is_main and has_options:  # the guides have examples of the other commands
         yield from [f"Example: `{example_of(name)}`", ""]
 
 

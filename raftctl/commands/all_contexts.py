@@ -54,14 +54,14 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
     config = _config_of(session)
     names = sorted(config.contexts)
     with ThreadPoolExecutor(max(1, min(AT_ONCE_MAX, len(names)))) as threads:
-        found = list(threads.map(lambda name: _overview(session, config, name, judge, timeout), names))
-    found.sort(key=lambda one: (_WORST_FIRST.index(one.condition), one.context))
-    items = [msgspec.to_builtins(one) for one in found]
-    with_problems = sum(one.condition is not Condition.OK for one in found)
+        overviews = list(threads.map(lambda name: _overview(session, config, name, judge, timeout), names))
+    overviews.sort(key=lambda one: (_WORST_FIRST.index(one.condition), one.context))
+    items = [msgspec.to_builtins(one) for one in overviews]
+    with_problems = sum(one.condition is not Condition.OK for one in overviews)
     summary = f"{with_problems} with problems" if with_problems else "all ok"
-    text = f"{counted(len(found), 'cluster')}: {summary}."
-    session.output.show("clusters", {"clusters": items}, [text, "", _table(found)], items=items, names=names)
-    session.exit_code = EXIT_OF[found[0].condition]
+    text = f"{counted(len(overviews), 'cluster')}: {summary}."
+    session.output.show("clusters", {"clusters": items}, [text, "", _table(overviews)], items=items, names=names)
+    session.exit_code = EXIT_OF[overviews[0].condition]
 
 
 def _config_of(session: Session) -> ConfigFile:
@@ -116,7 +116,7 @@ def _overview(session: Session, config: ConfigFile, name: str, judge: Judge, tim
     )
 
 
-def _table(found: list[Overview]) -> Table:
+def _table(overviews: list[Overview]) -> Table:
     columns = [
         Column("CONTEXT"),
         Column("CLUSTER", spare=2),
@@ -126,7 +126,7 @@ def _table(found: list[Overview]) -> Table:
         Column("TOLERATES", right=True, spare=0),
         Column("PROBLEM", below=True),
     ]
-    return Table(columns, [_row(one) for one in found])
+    return Table(columns, [_row(one) for one in overviews])
 
 
 def _row(one: Overview) -> list[Cell | str]:

@@ -135,7 +135,11 @@ def node(
 
 
 def _moved(machines: Mapping[int, Machine], typed: Sequence[tuple[int, list[str]]], shared: list[str]) -> dict[int, Machine]:
-    """Return the machines whose present host was not typed again, each at the first host that was typed for it."""
+    """Return the machines that have moved, each with its new host.
+
+    A machine has moved if hosts were typed for it, and its present host is not among them. The first typed host
+    is the new one. `shared` has the hosts of `--host`, which apply to every node.
+    """
     moved = {}
     for node_id, own in typed:
         machine = machines.get(node_id)
@@ -241,7 +245,11 @@ def _stem_to_renew(folder: CertificateFolder, name: str, stems: Sequence[str]) -
 
 
 class _Earlier(NamedTuple):
-    """The certificate that a new one replaces. `admitted` has those of its names that the tokens file lists."""
+    """What is known about the certificate that a new one replaces.
+
+    Attributes:
+        admitted: The names of that certificate to which the tokens file gives a role.
+    """
 
     exists: bool = False
     is_revoked: bool = False
@@ -282,6 +290,7 @@ def _tell_of_access(session: Session, folder: CertificateFolder, wanted: Wanted,
     elif wanted.role and earlier.exists and not earlier.admitted:
         session.output.note(f"The earlier certificate of {name} does not get the role, so {name} needs the new one.")
 
+    # A client's certificate has two names: that of its owner, and the same with the id of this certificate.
     owner, credential = new.about.hosts
     if wanted.role and owner in earlier.admitted:
         session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")

@@ -22,6 +22,8 @@ from raftctl.session import Session
 def use_context_of(session: Session, folder: CertificateFolder) -> None:
     """Point the session at the directory's cluster, unless the command line names a cluster.
 
+    An existing context of that cluster is preferred. Without one, a context is derived from the directory.
+
     Raises:
         CtlError: The context belongs to another cluster, or none can be derived.
     """
@@ -30,6 +32,7 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
     if flags.endpoint:
         return
     if flags.context:
+        # `-c CLUSTER` also works in a fresh clone, in which that context does not exist yet.
         is_name_of_cluster = flags.context.lower() in context_names(folder)[:1]
         if is_name_of_cluster and flags.context not in read_config().contexts:
             _derive(session, folder, flags.context)
@@ -72,7 +75,10 @@ def _shares_machine(settings: Settings, folder: CertificateFolder) -> bool:
 
 
 def _derive(session: Session, folder: CertificateFolder, name: str | None) -> None:
-    """Use a context for the directory, and save it, so that the advised commands reach this cluster too."""
+    """Derive a context from the directory, and use it.
+
+    It is also saved under `name`, unless that is None, so that the commands in advice reach this cluster too.
+    """
     session.assume_context(ContextEntry(()))  # the credential of another cluster's context must not count
     entry = derived_context(folder, session.settings)
     session.assume_context(entry)

@@ -76,7 +76,7 @@ def new(
     directory to add machines, or to correct a machine's address before its node joins.
     """
     _check_cluster_name(name)
-    if renew == bool(hosts):
+    if (renew and hosts) or not (renew or hosts):
         example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
         raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
     machines = [parse_machine(text) for text in hosts or []]
@@ -216,8 +216,8 @@ def _check_is_new(session: Session, name: str) -> None:
 def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
     """Return the ids that are or were members. The set is empty if the cluster is not initialised.
 
-    The nodes are polled first. If no node is a member, the members that the context remembers decide. In case
-    of doubt, every node counts as a member.
+    If a node reports members, every id up to the highest that was ever used counts. Otherwise either all machines
+    count or none. All count if the context has reached the cluster before, or if there is doubt.
     """
     if not present:
         return set()
@@ -303,20 +303,20 @@ def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: 
     """Add the context and make it the current one, or change its endpoints."""
     stale = {one.place for one in changes.gone} - {one.place for one in (*changes.named, *changes.others)}
 
-    def changed(now: ContextEntry) -> ContextEntry:
+    def with_new_endpoints(now: ContextEntry) -> ContextEntry:
         urls = [url for url in now.endpoints if host_and_port(url) not in stale]
         urls += [one.url for one in changes.named]
         return msgspec.structs.replace(now, endpoints=tuple(dict.fromkeys(urls)))
 
     if (context := context_of(folder)) is not None:
-        change_context(context[0], changed, dry_run=dry_run)
+        change_context(context[0], with_new_endpoints, dry_run=dry_run)
     elif not changes.is_formed and name not in read_config().contexts:
         entry = ContextEntry(
             endpoints=tuple(one.url for one in changes.others),
             cacert=str(folder.certificate("ca").absolute()),
             cert=str(folder.certificate(admin.stem).absolute()),
         )
-        add_context(name, changed(entry), dry_run=dry_run)
+        add_context(name, with_new_endpoints(entry), dry_run=dry_run)
         if not dry_run:
             use_context(name)
 

@@ -46,9 +46,10 @@ def init(
         f"node {node_id}: raft {address.raft}, management {address.management}"
         for node_id, address in sorted(members.items())
     ]
-    formed = None if abort else _formed(observed, members)
-    findings = [init_rule(session, members)] if members and not observed.membership.configs else []
-    replaced = replaced_clusters(session, members) if findings else []
+    already_formed = None if abort else _formed(observed, members)
+    creates_cluster = bool(members) and not observed.membership.configs
+    findings = [init_rule(session, members)] if creates_cluster else []
+    replaced = replaced_clusters(session, members) if creates_cluster else []
 
     def outcome(leader: int | None) -> str:
         voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
@@ -58,7 +59,7 @@ def init(
     def send() -> ActionReply:
         if abort:
             return session.engine.abort_init()
-        reply = formed or session.engine.init(members, wait_s=wait_s(session))
+        reply = already_formed or session.engine.init(members, wait_s=wait_s(session))
         return msgspec.structs.replace(reply, detail=outcome(reply.leader)) if reply.observed and reply.changed else reply
 
     what = (
@@ -74,7 +75,7 @@ def init(
         node=observed.statuses[0].node_id,
         requested=requests.Init(abort=True) if abort else requests.Init(sorted(members)),
         tier=Tier.MODERATE if replaced else Tier.MILD,
-        has_work=formed is None,
+        has_work=already_formed is None,
         cluster=cluster,
         send=send,
         seen=lambda after: None if after.leader is None else outcome(after.leader.node_id),
@@ -167,7 +168,7 @@ def runtime_config_get(session: Session, node: OnlyNodeOption = None) -> None:
     observed = session.observe(full_timeout_for=() if node is None else [node])
     chosen = observed.nodes
     if node is not None:
-        reachable_status(observed, node)
+        reachable_status(observed, node)  # raises if the node does not answer
         chosen = tuple(report for report in observed.nodes if report.node_id == node)
     items = [_flags_of(report) for report in chosen]
     for item in items:

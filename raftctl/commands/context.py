@@ -237,14 +237,14 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     can be found later.
     """
     settings = session.settings
-    found = session.ports_of_bare_hosts()
+    urls_by_bare_host = session.ports_of_bare_hosts()
     flags = session.flags
     is_plain = settings.endpoints[0].startswith("http:")
-    # Otherwise only the full URL records that the endpoint uses https.
+    # A bare host says nothing about TLS. So an https endpoint may stay bare only if stored certificates imply https.
     may_stay_bare = is_plain or flags.cacert or flags.cert
     stored = []
     for url in settings.endpoints:
-        candidates = found.get(url, [url])
+        candidates = urls_by_bare_host.get(url, [url])
         is_port_unknown = len(candidates) > 1
         stored.append(settings.bare_hosts[url] if is_port_unknown and may_stay_bare else candidates[0])
     return tuple(stored)

@@ -65,7 +65,7 @@ def export(
         cluster = cluster_of(folder, settings)
     check_confirmed(session, cluster)
     access, chain = _access_file(session, name, entry.engine)
-    if holder := _other_holder(access, _checked(access, source)):
+    if holder := _privileged_holder(access, _checked(access, source)):
         message = f"{source} is the certificate of {holder}, whose key is never exported"
         raise CtlError("refused", message, unchanged=True, hint="pass a certificate that is only for a client")
     owner = source.stem.removeprefix("client-")
@@ -115,7 +115,8 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
     flags = session.flags
     endpoints = session.settings.endpoints
     theirs = Settings(Flags(endpoint=endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
-    cert = key = None
+    cert = None
+    key = None
     if flags.cert:
         cert = theirs.cert
         key = theirs.key or theirs.cert
@@ -137,11 +138,13 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
     return access, files.chain
 
 
-def _other_holder(access: AccessFile, files: Credentials) -> str:
+def _privileged_holder(access: AccessFile, files: Credentials) -> str:
     """Return "a CA" or "a node" if the key of an access file can act as one, otherwise "".
 
-    The certificate decides, not the name of its file. Some CAs give every certificate the purpose of a
-    server, so that purpose is not enough. A member of etcd has no special name, so any host counts there.
+
+    The certificate decides, not the name of its file. The purpose `serverAuth` alone does not make it a node's,
+    because some CAs give that purpose to every certificate. It must also be valid for an endpoint's host. On etcd,
+    any host counts. A name such as `node-1.DOMAIN` is enough by itself.
     """
     if not files.chain:
         return ""
@@ -199,7 +202,7 @@ def import_context(
         raise
     endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
     files = _checked(access, file)
-    if holder := _other_holder(msgspec.structs.replace(access, endpoints=endpoints), files):
+    if holder := _privileged_holder(msgspec.structs.replace(access, endpoints=endpoints), files):
         session.output.warn(f"{file} holds the private key of {holder}", "tell the cluster's admin to replace that key")
     stem = _stem_of(files.chain)
     folder = config_path().absolute().parent / "credentials" / name

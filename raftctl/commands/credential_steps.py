@@ -66,7 +66,10 @@ def other_context(folder: CertificateFolder) -> dict[str, str]:
     the current one.
     """
     context = context_of(folder)
-    return {} if context is None or context[0] == Settings(Flags()).context_name else {"c": context[0]}
+    if context is None:
+        return {}
+    name, _entry = context
+    return {} if name == Settings(Flags()).context_name else {"c": name}
 
 
 def tell(session: Session, heading: str, steps: Advice | Command) -> None:
@@ -109,6 +112,7 @@ def tell_how_to_hand_over(session: Session, folder: CertificateFolder, certifica
     certificate is left out.
     """
     if (context := context_of(folder)) is not None:
-        theirs = [path for path in certificates if str(path.absolute()) != context[1].cert]
+        _name, entry = context
+        theirs = [path for path in certificates if str(path.absolute()) != entry.cert]
         exports = [Command("context export", cert=path, **other_context(folder)) for path in theirs]
         tell(session, "To hand a certificate to its owner in one file:", Advice(*exports))

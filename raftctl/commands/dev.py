@@ -114,9 +114,9 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
     with _client(session, sandbox) as client:
         while True:
             sandbox.check_alive()
-            seen = client.observe()
-            if not observed.nodes or not any(node.is_unknown for node in seen.nodes):
-                observed = seen  # a poll that the deadline cut short says less than the previous poll
+            polled = client.observe()
+            if not observed.nodes or not any(node.is_unknown for node in polled.nodes):
+                observed = polled  # a poll that the deadline cut short says less than the previous poll
             health = health_of(observed)
             if health.condition is Condition.OK and all(map(sandbox.is_listening, sandbox.state.nodes)):
                 return observed
@@ -154,6 +154,7 @@ def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
 
 
 def _write_context(sandbox: Sandbox, *, dry_run: bool) -> bool:
+    """Write the context of the local cluster, and return whether it is the current one."""
     cacert, cert, key = map(str, sandbox.client_files) if sandbox.client_files else (None, None, None)
     entry = ContextEntry(
         endpoints=tuple(sandbox.endpoints), cacert=cacert, cert=cert, key=key, sandbox=str(sandbox.directory)

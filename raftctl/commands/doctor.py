@@ -51,7 +51,7 @@ from raftctl.views import cluster
 from raftctl.views.etcd_vitals import vitals_view
 
 _POLL_AGAIN_S = 0.5
-"""The time between the two polls: several election timeouts, so that repeated elections are noticed."""
+"""The time that is set aside for the pause between the two polls, in which repeated elections become visible."""
 
 
 def doctor(
@@ -108,7 +108,7 @@ def _data(facts: DoctorInput, report: Report) -> dict[str, Any]:
 
 
 def _judge(session: Session) -> tuple[Observation, Health]:
-    """Return the findings that are problems, as checks."""
+    """Examine the cluster, and return the result as the health checks that `--all-contexts` shows."""
     facts = _gather(session, only_judged=True)
     report = examine(facts)
     by_code = {code: condition for condition, code in EXIT_OF.items()}
@@ -196,9 +196,9 @@ def _leftovers(session: Session, observed: Observation) -> Leftovers:
 
 
 def _broken_links(session: Session, observed: Observation) -> set[tuple[int, int]]:
-    """Return the links between voters that fail twice, because a busy machine may miss one reply."""
+    """Return the links between voters, as (source, target), that fail twice. A busy machine may miss one reply."""
     voters = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]
-    # A probe of the management addresses proves nothing about elections.
+    # Old nodes probe only the management addresses, which proves nothing about the links that elections use.
     old = {status.node_id for status in observed.statuses if not status.probes_raft_addresses}
     links = {(source, target) for source, target in itertools.permutations(voters, 2) if source not in old}
     for _ in range(2):
@@ -228,6 +228,7 @@ def _revoked_names(session: Session, observed: Observation, settings: Mapping[in
 
 
 def _living_cluster(session: Session, observed: Observation) -> Finding | None:
+    """If the nodes know no cluster, return the finding that refuses `init` because a cluster exists nevertheless."""
     if observed.is_etcd or observed.membership.configs:
         return None
     rule = init_rule(session, {status.node_id: status.advertised for status in observed.statuses})
@@ -248,7 +249,11 @@ def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings
 
 
 def _own_folder(session: Session) -> Path | None:
-    """Return the directory of the context's CA, or else ./certs if it has that CA, as with an imported context."""
+    """Return the certificate directory of the context's CA, if this machine has one.
+
+    That is the directory of the CA's file. An imported context has only a copy of the CA, so ./certs counts too
+    if it has the same CA.
+    """
     authority = session.settings.cacert
     if authority is None:
         return None
@@ -273,13 +278,13 @@ def _has_tokens_file(
     if lines is None:
         return {}
     nodes = [node for node, one in settings.items() if one is not None]
-    found = {}
+    uses_tokens = {}
     for node, answer in session.client.settings(nodes, tag_of(lines)).items():
         if not isinstance(answer, CtlError):
-            found[node] = True
+            uses_tokens[node] = True
         elif answer.code == "precondition_failed":
-            found[node] = False
-    return found
+            uses_tokens[node] = False
+    return uses_tokens
 
 
 def _backup_problem(session: Session, observed: Observation) -> str:
@@ -301,7 +306,8 @@ def _backup_problem(session: Session, observed: Observation) -> str:
 def _second_poll(session: Session) -> Observation | None:
     """Return a second poll of all nodes, None if there was no time for it."""
     if session.deadline.left_s > 1.5 * _POLL_AGAIN_S:
-        poll(_POLL_AGAIN_S, every_s=_POLL_AGAIN_S)()
+        pause = poll(_POLL_AGAIN_S, every_s=_POLL_AGAIN_S)
+        pause()  # sleeps for half of its time
         observed = session.client.observe()
         if not any(node.is_unknown for node in observed.nodes):
             return observed

@@ -88,7 +88,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     """
     fixes: list[Fix] = []
     polls_twice = session.flags.dry_run
-    settling: Deadline | None = None
+    settling: Deadline | None = None  # how long to wait for problems that may pass by themselves
     first_report: Report | None = None
     while True:
         session.deadline.restart()
@@ -97,7 +97,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         if first_report is None:
             first_report = report
         stopped: list[str] = []
-        due = _due(session, facts.now, report, fixes, stopped)
+        due = _due(session, facts.now, report, fixes, stopped)  # lazy: fills `stopped` while it is consumed
         if session.flags.dry_run:
             fixes += due
             break
@@ -107,7 +107,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
             polls_twice = True
             settling = Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
             continue
-        if not polls_twice:
+        if not polls_twice:  # the quick first diagnosis has found nothing to fix, so make the full one
             polls_twice = True
             continue
         # Nothing is left to fix. Wait only for problems that may pass by themselves.
@@ -244,12 +244,17 @@ def _named(one: Diagnosis | Fix) -> str:
     return title_of(one.rule) + ("" if one.node is None else f" of node {one.node}")
 
 
+def _label_of(fix: Fix) -> str:
+    if fix.exit_code is None:
+        return "would run: "
+    if fix.exit_code == ExitCode.DONE:
+        return "ran: "
+    return f"ran, with exit code {fix.exit_code}: "
+
+
 def healing_view(session: Session, healing: Healing) -> list[Part]:
     """Return what was fixed, or would be, and what is left for a person."""
-    lines: list[Part] = []
-    for fix in healing.fixes:
-        label = {None: "would run: ", 0: "ran: "}.get(fix.exit_code, f"ran, with exit code {fix.exit_code}: ")
-        lines.append(Labelled(label, Advice(fix.command)))
+    lines: list[Part] = [Labelled(_label_of(fix), Advice(fix.command)) for fix in healing.fixes]
     lines += [printable(f"Stopped: {why}.") for why in healing.stopped]
     planned = {fix.command for fix in healing.fixes if fix.exit_code is None}
     problems = [one for one in healing.report.found if one.severity is not Severity.INFO]

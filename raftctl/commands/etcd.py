@@ -16,17 +16,18 @@ from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import human_bytes, node_list, printable
 
-_REWRITTEN_WITHIN_S: Final = 3600.0
+_MAINTAINED_WITHIN_S: Final = 3600.0
+"""The default time limit of a compaction or a defragmentation, which both process the whole database."""
 _SAVED_WITHIN_S: Final = 3600.0
 
 
-@timeout_means(_REWRITTEN_WITHIN_S)
+@timeout_means(_MAINTAINED_WITHIN_S)
 def compact(session: Session, upto: Annotated[int, option("--upto REVISION", "Oldest revision to keep.", min=1)]) -> None:
     """Delete the history of etcd's keys before a revision."""
     perform(session, [etcd_space.compact(session.etcd, session.observe_with_leader(), upto)])
 
 
-@timeout_means(_REWRITTEN_WITHIN_S)
+@timeout_means(_MAINTAINED_WITHIN_S)
 def defragment(
     session: Session,
     node: Annotated[int | None, node_option("Only this member; default: all.")] = None,

@@ -51,8 +51,7 @@ def restore_etcd(
 ) -> None:
     """Restore from `file`, or from a survivor if there is no file. `named` has the values of --member.
 
-    The members are known from the cluster or the context, and only otherwise from the snapshot. `pod` has the
-    options of etcd in this machine's manifest, if there is one.
+    The list of members comes from the cluster or the context. The snapshot's list is used only if neither has one.
     """
     entry = session.settings.context
     if entry is None:
@@ -65,12 +64,13 @@ def restore_etcd(
     observed = _observe(session, needs_survivor=snapshot is None)
     listed = session.etcd.listed_members()
     numbering = _numbering(entry, listed)
-    seen = listed
+    members_seen = listed
     if observed.went_back_from or not listed:
-        seen = _remembered(session) | listed
+        members_seen = _remembered(session) | listed
     manifest = own_manifest(manifest_of(session))
-    pod = {} if manifest is None else manifest.options
-    known = _only_complete(seen or _numbered(numbering, _members_of_snapshot(session, snapshot, pod)))
+    pod = {} if manifest is None else manifest.options  # the options of etcd in this machine's static pod
+    known = _only_complete(members_seen or _numbered(numbering, _members_of_snapshot(session, snapshot, pod)))
+    # A member that is typed with its URLs has no id yet. It gets a negative one, which no real member has.
     typed = _numbered(numbering, [_member(text, known, new_id=-at) for at, text in enumerate(named, start=1)])
     members = _members_to_restore(typed, known, pod)
     params = EtcdRestoreParams(
@@ -82,7 +82,7 @@ def restore_etcd(
         bump=bump,
         timeout_s=session.timeout_s,
         before=_before_move(members, known),
-        own_urls=None if seen else _own_urls(session, typed.values(), pod),
+        own_urls=None if members_seen else _own_urls(session, typed.values(), pod),
         quota_bytes=_quota(session, observed, pod),
     )
     session.seen = observed
@@ -133,7 +133,7 @@ def _members_to_restore(
 
 
 def _before_move(members: Mapping[int, Member], known: Mapping[int, Member]) -> dict[int, Member]:
-    """Return each member that the restore changes, as it is known now."""
+    """Return the present state of each member whose name or URLs the restore changes."""
     return {number: known[number] for number, member in members.items() if number in known and known[number] != member}
 
 
@@ -151,8 +151,9 @@ def _has_typed_urls(member: Member) -> bool:
 
 
 def _as_in_pod(member: Member, pod: Mapping[str, str]) -> Member:
-    """Return this machine's member with the peer URLs from its manifest. etcdutl's defaults register a
-    different peer URL.
+    """Give this machine's member the peer URLs of its manifest, and return any other member unchanged.
+
+    The member list may have a wrong peer URL, if an earlier restore used etcdutl's defaults.
     """
     client_urls = pod.get("advertise-client-urls", "").split(",")
     peer_urls = pod.get("initial-advertise-peer-urls")

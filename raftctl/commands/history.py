@@ -88,9 +88,10 @@ def _warn_of_clocks(
     """
     conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
     warnings = [str(max(conflicts))] if conflicts else []
-    for node, (least, most) in session.client.clocks(nodes).items():
-        if (apart_s := max(least, -most)) > _CLOCKS_APART_S:
-            side = "ahead of" if least > 0 else "behind"
+    for node, (least_ahead_s, most_ahead_s) in session.client.clocks(nodes).items():
+        apart_s = max(least_ahead_s, -most_ahead_s)  # the difference that is certain, in either direction
+        if apart_s > _CLOCKS_APART_S:
+            side = "ahead of" if least_ahead_s > 0 else "behind"
             warnings.append(f"the clock of node {node} is {human_seconds(apart_s)} {side} this machine's clock")
     for text in warnings:
         session.output.warn(text)

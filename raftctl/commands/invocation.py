@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 
 
 class TypedNode(str):
-    """A node as it was typed. The parser does not convert it, because only the session knows
-    whether the cluster is etcd, whose members have names.
+    """A node as it was typed, which is converted to an id only when the command is called.
+
+    The parser cannot do that, because only the session knows whether the cluster is etcd, whose members have names.
     """
 
     __slots__ = ()
@@ -93,7 +94,9 @@ class Invocation:
 
 
 def _check_engine(session: Session, given: Sequence[str]) -> None:
-    """Refuse or report what the command's row reserves for the other engine. `given` are the options with a value.
+    """Refuse a command or an option that only the other engine has. A harmless option only gets a warning.
+
+    `given` has the names of the options with a value.
 
     The engine is looked up only if it matters, because some commands must work without a valid context. For
     the same reason, a command that etcd lacks is refused only when it asks for a client.

@@ -117,7 +117,7 @@ def list_keys(
         session.output.show("kv-count", {"prefix": prefix, "count": number}, [str(number)], names=[number])
         return
     is_names = session.settings.output is OutputFormat.NAME
-    ending: dict[str, object] = {"complete": True}
+    ending: dict[str, object] = {"complete": True}  # the JSON fields after the items; read when the last page is shown
 
     def shown() -> Iterator[Page]:
         listed = 0
@@ -147,7 +147,9 @@ def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page
 
 def _item(key: bytes, value: bytes, revision: int) -> dict[str, object]:
     item = _data(key.decode("utf-8", "replace"), value, revision)
-    return item | {"key_base64": _base64(key)} if _text(key) is None else item
+    if _text(key) is None:
+        item["key_base64"] = _base64(key)
+    return item
 
 
 def _data(key: str, value: bytes, revision: int) -> dict[str, object]:

@@ -58,13 +58,13 @@ def delete(
     _delete_prefix(session, prefix)
 
 
-class _Found(NamedTuple):
+class _Listing(NamedTuple):
     """The keys that have a prefix.
 
     Attributes:
         doomed: The keys to delete.
         own: The keys below raftctl/, which stay.
-        seen_upto: A key is among these if its revision is still at most this one.
+        seen_upto: A log index at which the listing began. A key with a higher revision was written after that.
     """
 
     doomed: Keys
@@ -72,7 +72,7 @@ class _Found(NamedTuple):
     seen_upto: int
 
 
-def _find(session: Session, prefix: str, observed: Observation, changes: Changes) -> _Found:
+def _plan_deletions(session: Session, prefix: str, observed: Observation, changes: Changes) -> _Listing:
     """List the keys that have a prefix, and add their deletions to `changes`."""
     seen_upto = 0 if observed.leader is None else index_of(observed.leader.committed)
     doomed = Keys()
@@ -85,7 +85,7 @@ def _find(session: Session, prefix: str, observed: Observation, changes: Changes
             own.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
         doomed.add(*names)
         changes.add_deletions(names)
-    return _Found(doomed, own, seen_upto)
+    return _Listing(doomed, own, seen_upto)
 
 
 def _delete_prefix(session: Session, prefix: str) -> None:
@@ -94,7 +94,7 @@ def _delete_prefix(session: Session, prefix: str) -> None:
     session.check_name(cluster)
     session.engine.stay_with_cluster()
     with closing(Changes()) as changes:
-        doomed, own, seen_upto = _find(session, prefix, observed, changes)
+        doomed, own, seen_upto = _plan_deletions(session, prefix, observed, changes)
         if prefix and not (doomed.count or own.count):
             session.output.note(f"no key begins with {printable(prefix)}; a prefix is compared as it is, without wildcards")
         measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
@@ -174,14 +174,16 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     total = count_keys(session, prefix)
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
-        for number, page in enumerate(pages(session, prefix, "rows", ahead=True), 1):  # noqa: B007 (used after the loop)
+        page_count = 0
+        for page in pages(session, prefix, "rows", ahead=True):
+            page_count += 1
             writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX))
             bar.update(writer.count, max(total, writer.count), "keys")
             if session.output.is_unread:
                 return {"keys": writer.count}
         writer.finish()
         bar.finish()
-    is_consistent = number == 1 or (before is not None and before == _committed(session))
+    is_consistent = page_count == 1 or (before is not None and before == _committed(session))
     if not is_consistent:
         session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
     return {"keys": writer.count, "consistent": is_consistent}
@@ -208,9 +210,9 @@ def import_keys(
     replaced = Keys()
     kept = Keys()
     own = Keys()
-    seen = Completeness()
+    completeness = Completeness()
     with opened(file) as (stream, name), closing(Changes()) as changes:
-        for key, value, present in _with_present(session, read_sorted(stream, name, seen)):
+        for key, value, present in _with_present(session, read_sorted(stream, name, completeness)):
             if key.startswith(OWN_PREFIX):
                 own.add(key)
             elif present is None:
@@ -233,7 +235,7 @@ def import_keys(
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=is_most).tier,
             has_work=changes.count > 0,
-            findings=[_whole_export(session, seen, name)],
+            findings=[_whole_export(session, completeness, name)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
         )
@@ -243,31 +245,33 @@ def import_keys(
             _report(session, writer, "written", remarks)
 
 
-def _whole_export(session: Session, seen: Completeness, name: str) -> Finding:
+def _whole_export(session: Session, completeness: Completeness, name: str) -> Finding:
     """Return the rule that no export in the file is truncated. An empty file is only a warning."""
-    if not seen.keys:
+    if not completeness.keys:
         session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
     measured = (
-        f"the export ends after {counted(seen.keys, 'key')}, without its last line"
-        if seen.is_cut
+        f"the export ends after {counted(completeness.keys, 'key')}, without its last line"
+        if completeness.is_cut
         else "the export is complete"
     )
     hint = "export the keys again; if you have filtered the file, or want this part anyway, add --override whole-export"
-    return finding("whole-export", not seen.is_cut, measured, "a complete export", hint=hint, overridable=True)
+    return finding("whole-export", not completeness.is_cut, measured, "a complete export", hint=hint, overridable=True)
 
 
 def _with_present(
     session: Session, rows: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes, tuple[bytes, int] | None]]:
-    """Yield the sorted keys and values, each with the value and revision that the cluster has now. Other keys
-    of the cluster are not read.
+    """Yield the sorted keys and values, each with the value and revision that the cluster has now, or None.
+
+    The cluster is read page by page. Each page begins near the next key of `rows`, so that the keys in between
+    are not read.
     """
     page: KeyPage | None = None
     present: dict[bytes, tuple[bytes, int]] = {}
     for key, value in rows:
         while page is None or (page.next is not None and page.next < key):
             end_of_page = b"" if page is None else page.next or b""
-            just_before_key = key[:-1]
+            just_before_key = key[:-1]  # a prefix sorts before the key, and a page begins after its start key
             page = next(pages(session, b"", "rows", after=max(just_before_key, end_of_page), page_keys=2000))
             present = {name: (stored, revision) for name, stored, revision in page.rows}
         yield key, value, present.get(key)

@@ -49,12 +49,14 @@ def add(
             raise CtlError("precondition_failed", "the voters have changed since the plan", hint="repeat the command")
         return now
 
-    def adding(node: int) -> Callable[[], Action]:
-        return lambda: membership.add(session, observe(), node, members[node])
+    def plan_addition(node: int) -> Action:
+        return membership.add(session, observe(), node, members[node])
 
-    promoting = [lambda: membership.promote(session, observe(), list(members))] if voter else []
-    whole = membership.add_all(session, planned, members, as_voters=voter)
-    perform_in_turn(session, whole, [*map(adding, members), *promoting])
+    # Each step is planned only when its turn comes, from a new poll.
+    steps: list[Callable[[], Action]] = [functools.partial(plan_addition, node) for node in members]
+    if voter:
+        steps.append(lambda: membership.promote(session, observe(), list(members)))
+    perform_in_turn(session, membership.add_all(session, planned, members, as_voters=voter), steps)
 
 
 def set_address(

@@ -131,12 +131,17 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     status = client.statuses_at([asked])[asked]
     if isinstance(status, NodeStatus) and status.node_id != named.node:
         session.output.warn(f"node {status.node_id} answers at {asked}, not node {named.node}")
-    elif isinstance(status, CtlError) and status.hint.commands and not may_be_starting(status):
+    elif isinstance(status, CtlError) and _is_not_trusted(status):
         session.output.warn(status.message, status.hint)
     if url != asked and _requires_tls(session, status):
         session.output.note(f"TLS is required, so node {named.node} gets the URL {asked}")
         url = asked
     return named.node, Address(named.raft, url)
+
+
+def _is_not_trusted(error: CtlError) -> bool:
+    """Return whether a node answers with a certificate that needs fixing. Such an error's hint has a command."""
+    return bool(error.hint.commands) and not may_be_starting(error)
 
 
 def _requires_tls(session: Session, answer: NodeStatus | CtlError) -> bool:
@@ -163,8 +168,7 @@ def _await_status(session: Session, client: HttpClusterClient, url: str) -> Node
         if not may_be_starting(status) or not starting.again(f" for {url}"):
             message = f"cannot ask the node for its addresses: {status.message}"
             # If the node is not trusted, typing its addresses would not help.
-            is_not_trusted = bool(status.hint.commands) and not may_be_starting(status)
-            otherwise = None if is_not_trusted else f"or {_OTHERWISE}"
+            otherwise = None if _is_not_trusted(status) else f"or {_OTHERWISE}"
             raise CtlError(status.code, message, hint=Advice(status.hint or "start the node", otherwise))
         status = ask_again(client, {url: status})[url]
     return status

@@ -29,6 +29,7 @@ from raftctl.text import quoted
 GLOBAL_PANEL: Final = "Common options"
 NODE_OPTION: Final = "--node"
 _OTHER_FORM: Final = "node_in_other_form"
+"""The hidden parameter that accepts `--node N` in place of the argument NODE, or the reverse; see `_other_form`."""
 
 
 def option(form: str, text: str, **settings: Any) -> Any:
@@ -141,15 +142,20 @@ def flags_only(function: Callable[[typer.Context, Flags, bool], None]) -> Callab
 def with_session(function: Callable[..., None], path: str) -> Callable[..., None]:
     """Return `function(session, …)` as the command `path`, with its own options and the common ones.
 
-    As the callback of a group, the command only reads the common options if a subcommand follows.
+    Typer reads a command's options from its signature, so the wrapper gets a signature that is built here.
+    If the command is also a group, and a subcommand follows, `function` is not called. The common options then
+    apply to the subcommand, and the group's own options are refused.
     """
+
+    declared = list(inspect.signature(function, eval_str=True).parameters.values())[1:]  # without `session`
+    node_parameters = [one for one in declared if _names_node(_declaration(one))]
 
     def command(typer_context: typer.Context, **options: Any) -> None:
         common = {name: options.pop(name) for name in COMMON_NAMES}
         run: Invocation = typer_context.find_root().obj
         run.begin(_flags(**common))
-        other = options.pop(_OTHER_FORM, None)
-        if other and other != options[nodes[0].name]:
+        node_in_other_form = options.pop(_OTHER_FORM, None)
+        if node_in_other_form and node_in_other_form != options[node_parameters[0].name]:
             raise usage("the node is named twice", "give it either as NODE or with --node")
         if typer_context.invoked_subcommand is None:
             run.session.changes.typed = _as_typed(typer_context, path, options, run.session.flags)
@@ -161,18 +167,23 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
             raise usage(f"--{given[0]} is not an option of {called}", see(f"{path} {called}", help=True))
 
     command.__dict__["raftctl_function"] = function
-    own = list(inspect.signature(function, eval_str=True).parameters.values())[1:]
-    nodes = [one for one in own if _declaration(one).autocompletion is complete_nodes]
-    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in own]
-    if len(nodes) == 1:
-        own += _other_form(nodes[0], may_be_argument=not subcommands(path) and not any(map(_is_argument, own)))
+    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in declared]
+    if len(node_parameters) == 1:
+        may_be_argument = not subcommands(path) and not any(map(_is_argument, own))
+        own += _other_form(node_parameters[0], may_be_argument=may_be_argument)
     common = [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON]
     return _with_signature(command, [_CONTEXT, *own, *common], function)
 
 
+def _names_node(declared: Any) -> bool:
+    """Return whether an option or argument names a node. Such parameters are recognised by their completion."""
+    return declared.autocompletion is complete_nodes
+
+
 def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: Flags) -> str:
-    """Return the command line for the audit logs. The line omits the common options except `--override`. It
-    also omits the values of `--set`, which may be secret.
+    """Return the command line for the audit logs.
+
+    The line omits the common options except `--override`, and the values of `--set`, which may be secret.
     """
     arguments = []
     options: dict[str, Any] = {}
@@ -240,11 +251,12 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     """
     kind, *metadata = typing.get_args(parameter.annotation)
     declared = copy.copy(metadata[0])
-    declared.readable = False
-    if declared.autocompletion is complete_nodes and not _is_argument(parameter) and declared.default != NODE_OPTION:
-        declared.param_decls = (*declared.param_decls, NODE_OPTION)  # `default` holds the first name
+    declared.readable = False  # switches off Typer's check of files
+    # An option with another name, such as --to, also accepts --node. `default` holds the option's first name.
+    if _names_node(declared) and not _is_argument(parameter) and declared.default != NODE_OPTION:
+        declared.param_decls = (*declared.param_decls, NODE_OPTION)
     if int in {kind, *typing.get_args(kind)}:
-        if declared.autocompletion is complete_nodes:
+        if _names_node(declared):
             declared.parser = TypedNode
             declared.min = None
         elif declared.parser is None:

@@ -91,7 +91,7 @@ def finish(
         has_timeout=session.has_timeout,
     )
     urls = [address.management for address in members.values() if address.management]
-    by_place = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_or_none)}
+    by_place = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_or_none)}  # without duplicates
     session.aim_at(list(by_place.values()), recovery.new_cluster_id)
     _check_is_followed(session, recovery, plan_file, list(by_place.values()))
     start(session, FinishRecovery(params))

@@ -28,13 +28,13 @@ _Directories = list[tuple[int, Retired]]
 
 def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
     """List the old data that wipes and recoveries moved aside."""
-    found, _ = _found(session, session.observe(), node)
+    directories, _ = _list_directories(session, session.observe(), node)
     columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
-    rows = [[str(at), one.name, human_bytes(one.size_bytes), one.reason] for at, one in found]
+    rows = [[str(at), one.name, human_bytes(one.size_bytes), one.reason] for at, one in directories]
     view: list[Table | str] = [Table(columns, rows)] if rows else ["No retired data."]
-    view += [session.output.prose(_kept(at, one)) for at, one in found if one.kept]
-    items = _items(found)
-    session.output.show_items("retired", items, view, names=[one.name for _, one in found])
+    view += [session.output.prose(_kept(at, one)) for at, one in directories if one.kept]
+    items = _items(directories)
+    session.output.show_items("retired", items, view, names=[one.name for _, one in directories])
 
 
 @timeout_means(60.0, "Time limit for each directory")
@@ -51,10 +51,10 @@ def remove(
     write is never deleted. The exit code is 10 if a node was skipped.
     """
     observed = session.observe_with_leader()
-    found, is_whole = _found(session, observed, node)
-    chosen = _chosen(found, names or [])
-    # Data that is still needed is mentioned if it was passed over, and refused if it was named.
-    kept = [_kept(at, one) for at, one in (chosen if names else found) if one.kept]
+    directories, have_all_answered = _list_directories(session, observed, node)
+    chosen = _chosen(directories, names or [])
+    # Data that is still needed is refused if it was named. Without names, it is only mentioned.
+    kept = [_kept(at, one) for at, one in (chosen if names else directories) if one.kept]
     rules = [*_rules(session, observed), _not_needed(kept if names else [])]
     plan = _plan(observed.cluster, chosen, kept, rules)
     if not approve(session, plan):
@@ -66,17 +66,17 @@ def remove(
         session.output.note(f"node {at}: {printable(one.name)} deleted")
     view = [f"deleted: {_amount(chosen)}" if chosen else "nothing to delete", *map(session.output.prose, kept)]
     session.output.show("retired-removed", plan.details, view, names=[one.name for _, one in chosen])
-    if not is_whole:
+    if not have_all_answered:
         session.exit_code = ExitCode.DEGRADED
 
 
-def _chosen(found: _Directories, names: list[str]) -> _Directories:
+def _chosen(directories: _Directories, names: list[str]) -> _Directories:
     """Return the named directories or, without names, all that are no longer needed."""
     if not names:
-        return [(at, one) for at, one in found if one.kept is None]
-    if absent := sorted(set(names) - {one.name for _, one in found}):
+        return [(at, one) for at, one in directories if one.kept is None]
+    if absent := sorted(set(names) - {one.name for _, one in directories}):
         raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint=see("retired list"))
-    return [(at, one) for at, one in found if one.name in names]
+    return [(at, one) for at, one in directories if one.name in names]
 
 
 def _plan(cluster: str, chosen: _Directories, kept: list[str], rules: list[Finding]) -> Plan:
@@ -120,7 +120,7 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
     return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]
 
 
-def _found(session: Session, observed: Observation, node: int | None) -> tuple[_Directories, bool]:
+def _list_directories(session: Session, observed: Observation, node: int | None) -> tuple[_Directories, bool]:
     """Return the directories with their nodes, and whether every chosen node has listed its directories."""
     if node is not None:
         if (report := observed.report(node)) is None:
@@ -137,5 +137,5 @@ def _kept(node: int, one: Retired) -> str:
     return printable(f"node {node}: {one.name} is kept: {one.kept}")
 
 
-def _items(found: _Directories) -> list[dict[str, object]]:
-    return [{"node": at, **msgspec.structs.asdict(one)} for at, one in found]
+def _items(directories: _Directories) -> list[dict[str, object]]:
+    return [{"node": at, **msgspec.structs.asdict(one)} for at, one in directories]

@@ -100,39 +100,41 @@ def _row(item: dict[str, object]) -> list[Cell | str]:
 
 def show(session: Session, run: RunArgument) -> None:
     """Show the steps of a run, and whether its journal is intact."""
-    found = find_run(run)
-    receipt = check_receipt(found)
+    journal = find_run(run)
+    receipt = check_receipt(journal)
     if receipt is not None and not receipt["matches"]:
         session.output.warn(f"{receipt['path']} does not match this journal: one of them was changed")
-    if found.broken_at is not None:
-        session.output.warn(f"line {found.broken_at} of {found.path} or an earlier line was changed")
-    if found.torn_bytes:
-        session.output.warn(f"the last line of {found.path} is incomplete: raftctl exited while writing it")
+    if journal.broken_at is not None:
+        session.output.warn(f"line {journal.broken_at} of {journal.path} or an earlier line was changed")
+    if journal.torn_bytes:
+        session.output.warn(f"the last line of {journal.path} is incomplete: raftctl exited while writing it")
     rows = [
-        [str(record["at"]), str(record["event"]), str(record.get("step", "")), _what(record)] for record in found.records
+        [str(record["at"]), str(record["event"]), str(record.get("step", "")), _what(record)] for record in journal.records
     ]
     data = {
-        "run": found.run_id,
-        "outcome": found.outcome,
-        "intact": found.broken_at is None,
-        "torn": found.torn_bytes > 0,
-        "head_sha256": found.head,
+        "run": journal.run_id,
+        "outcome": journal.outcome,
+        "intact": journal.broken_at is None,
+        "torn": journal.torn_bytes > 0,
+        "head_sha256": journal.head,
         "receipt": receipt,
-        "next": found.next_commands,
-        "records": list(found.records),
+        "next": journal.next_commands,
+        "records": list(journal.records),
     }
-    began = found.began
+    began = journal.began
     of_node = "" if began.node is None else f" of node {began.node}"
-    head = f"{found.run_id}: {began.command}{of_node}, cluster {began.cluster}: {found.outcome}"
+    head = f"{journal.run_id}: {began.command}{of_node}, cluster {began.cluster}: {journal.outcome}"
     table = Table([Column(title) for title in ("AT", "EVENT", "STEP", "WHAT")], rows)
     end = (
-        f"The journal is intact. Its last digest is {found.head}." if found.broken_at is None else "The journal was CHANGED."
+        f"The journal is intact. Its last digest is {journal.head}."
+        if journal.broken_at is None
+        else "The journal was CHANGED."
     )
     if receipt is not None and receipt["matches"]:
         end += f" The receipt {receipt['path']} matches it."
-    lines: list[Part] = [end, *(Labelled("next: ", command) for command in found.next_commands)]
+    lines: list[Part] = [end, *(Labelled("next: ", command) for command in journal.next_commands)]
     session.output.show(
-        "run", data, [printable(head), "", table, "", *lines], items=list(found.records), names=[found.run_id]
+        "run", data, [printable(head), "", table, "", *lines], items=list(journal.records), names=[journal.run_id]
     )
 
 
@@ -145,13 +147,13 @@ def _what(record: Record) -> str:
 @timeout_means(_SETTLE_S, "How long each step waits for a leader or a node")
 def resume(session: Session, run: RunOrFileArgument) -> None:
     """Continue a run that was interrupted, or that needs attention."""
-    _go_on(session, run, undo=False)
+    _resume_or_abort(session, run, undo=False)
 
 
 @timeout_means(_SETTLE_S, "How long each step waits for a leader or a node")
 def abort(session: Session, run: RunOrFileArgument) -> None:
     """Roll back an unfinished run, as far as that is possible."""
-    _go_on(session, run, undo=True)
+    _resume_or_abort(session, run, undo=True)
 
 
 def export(
@@ -160,9 +162,9 @@ def export(
     to: Annotated[Path | None, option("--to FILE", "File to write; default: standard output.")] = None,
 ) -> None:
     """Export the journal of a run, to resume it on another machine or to keep it as evidence."""
-    found = find_run(run)
-    found.check_intact()
-    data = found.path.read_bytes()[: found.whole_bytes]
+    journal = find_run(run)
+    journal.check_intact()
+    data = journal.path.read_bytes()[: journal.whole_bytes]
     to = None if to is None or str(to) == STANDARD_INPUT else path_of(str(to), "--to", code="usage")
     if to is not None:
         with os_errors_as("config", f"{to} cannot be written"):
@@ -171,37 +173,42 @@ def export(
             else:
                 write_durably(to, data)
     if session.flags.dry_run:
-        _show_export_plan(session, found, len(data), to)
+        _show_export_plan(session, journal, len(data), to)
         return
     if to is None and session.settings.output is OutputFormat.TABLE:
         session.output.raw(data)
         return
     digest = hashlib.sha256(data).hexdigest()
     fields = {
-        "run": found.run_id,
+        "run": journal.run_id,
         "file": str(to) if to is not None else None,
         "bytes": len(data),
         "sha256": digest,
         "changed": to is not None,
-        "head_sha256": found.head,
-        "records": list(found.records),
+        "head_sha256": journal.head,
+        "records": list(journal.records),
     }
-    lines = [f"{found.run_id}: {len(found.records)} records in {to}, sha256 {digest}"]
-    session.output.show("run-export", fields, lines, names=[found.run_id])
+    lines = [f"{journal.run_id}: {len(journal.records)} records in {to}, sha256 {digest}"]
+    session.output.show("run-export", fields, lines, names=[journal.run_id])
 
 
-def _show_export_plan(session: Session, found: RunFile, size: int, to: Path | None) -> None:
-    fields = {"run": found.run_id, "file": str(to) if to is not None else None, "bytes": size, "records": len(found.records)}
+def _show_export_plan(session: Session, journal: RunFile, size: int, to: Path | None) -> None:
+    fields = {
+        "run": journal.run_id,
+        "file": str(to) if to is not None else None,
+        "bytes": size,
+        "records": len(journal.records),
+    }
     where = "standard output" if to is None else str(to)
-    view = [f"would write {len(found.records)} records, {size} bytes, to {where}", "Nothing was done: --dry-run."]
-    session.output.show("plan", fields | {"changed": to is not None}, view, names=[found.run_id])
+    view = [f"would write {len(journal.records)} records, {size} bytes, to {where}", "Nothing was done: --dry-run."]
+    session.output.show("plan", fields | {"changed": to is not None}, view, names=[journal.run_id])
 
 
 def _path(run: str) -> Path:
     return path_of(run, "RUN", code="usage")
 
 
-def _go_on(session: Session, run: str, *, undo: bool) -> None:
+def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
     with reporting(session):
         if "/" not in run and not run.endswith(".jsonl"):  # a run of this machine, not a journal file
             file = find_run(run)
@@ -209,18 +216,18 @@ def _go_on(session: Session, run: str, *, undo: bool) -> None:
             file = read_copy(_path(run))
         else:
             file = find_run(import_journal(_path(run), lambda copy: _confirm_foreign(session, copy)))
-    its = _its_session(session, file)
-    with nullcontext() if its is session else closing(its):
+    run_session = _session_of_run(session, file)
+    with nullcontext() if run_session is session else closing(run_session):
         if session.flags.dry_run:
-            with reporting(its):
+            with reporting(run_session):
                 file.check_intact()
-                its.changes.run = file.run_id
-                runner.rehearse(its, file, undo=undo)
+                run_session.changes.run = file.run_id
+                runner.rehearse(run_session, file, undo=undo)
         elif undo:
-            runner.abort(its, file.run_id)
+            runner.abort(run_session, file.run_id)
         else:
-            runner.resume(its, file.run_id)
-        session.exit_code = its.exit_code
+            runner.resume(run_session, file.run_id)
+        session.exit_code = run_session.exit_code
 
 
 def _confirm_foreign(session: Session, copy: RunFile) -> None:
@@ -246,7 +253,7 @@ def _commands_in(run: RunFile) -> list[str]:
         return []
 
 
-def _its_session(session: Session, file: RunFile) -> Session:
+def _session_of_run(session: Session, file: RunFile) -> Session:
     """Return a session for the cluster of the run.
 
     The session uses the context with which the run began, unless the user names another context or endpoint.

@@ -95,9 +95,9 @@ def _show_status(session: Session, observed: Observation) -> None:
             runs = cluster.run_lines(run, observed, open_run(session, observed))
             view += [output.prose(cluster.headline(observed)), *runs, ""]
         view += [cluster.status_table(observed, wide=output.wide), *cluster.alarm_lines(observed, run)]
-    output.show(
-        "status", data, view, items=data["nodes"] if not observed.statuses else [data], names=cluster.node_names(observed)
-    )
+    # As JSON lines, a poll is one item. If no node answers, each node is an item, with its error.
+    items = [data] if observed.statuses else data["nodes"]
+    output.show("status", data, view, items=items, names=cluster.node_names(observed))
     is_planned = run is not None and run.running
     if observed.statuses and not is_planned and health_of(observed).condition is not Condition.OK:
         output.note(Advice("to find the cause and its fix", Command("doctor")))
@@ -127,10 +127,10 @@ def health(
         return
     observed, verdict = _judge(session)
     while wait and verdict.condition is not Condition.OK and session.deadline.again(every_s=0.2):
-        seen = session.unless_cut_short(session.client.observe(), observed)
-        if seen is not observed:
-            observed = seen
-            verdict = health_of(seen, *_backup_check(session, seen))
+        polled = session.unless_cut_short(session.client.observe(), observed)
+        if polled is not observed:
+            observed = polled
+            verdict = health_of(polled, *_backup_check(session, polled))
     _show_health(session, observed, verdict)
     session.exit_code = EXIT_OF[verdict.condition]
     if wait and verdict.condition is not Condition.OK:

@@ -117,8 +117,11 @@ def _show_token(session: Session, line: TokenLine, path: Path) -> None:
 
 
 class _Row(NamedTuple):
-    """One credential. `id` is None for a token whose hash is not known here. `certificate` is None for
-    a token.
+    """One credential in the list.
+
+    Attributes:
+        id: The id that revokes it. None for a token that only the nodes report, because they keep its hash secret.
+        certificate: The DNS name of a client certificate, or None for a token.
     """
 
     id: str | None
@@ -155,7 +158,10 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
 
 
 def _local_copy(folder: CertificateFolder) -> tuple[list[TokenLine], dict[str | None, str]]:
-    """Return the lines of a directory's tokens file, and when each of its certificates expires, by the name with its id."""
+    """Return the lines of a directory's tokens file, and the expiry dates of its certificates.
+
+    The key of a date is the DNS name that has the certificate's id.
+    """
     lines = list(dict.fromkeys(folder.tokens(must_exist=True)))
     expiries: dict[str | None, str] = {}
     for file in folder.files():
@@ -166,14 +172,14 @@ def _local_copy(folder: CertificateFolder) -> tuple[list[TokenLine], dict[str | 
 
 
 def _show_tokens(
-    session: Session, found: Sequence[tuple[_Row, list[int]]], expiries: Mapping[str | None, str], *, with_nodes: bool
+    session: Session, credentials: Sequence[tuple[_Row, list[int]]], expiries: Mapping[str | None, str], *, with_nodes: bool
 ) -> None:
     columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL")]
     if with_nodes:
         columns.append(Column("NODES"))
     items = []
     rows = []
-    for one, nodes in found:
+    for one, nodes in credentials:
         item = {**one._asdict(), "nodes": nodes if with_nodes else None}
         credential = _kind_of(one)
         if expiry := expiries.get(one.certificate):
@@ -185,7 +191,7 @@ def _show_tokens(
         items.append(item)
         rows.append(row)
     view: list[Table | str] = [Table(columns, rows) if rows else "no tokens are known"]
-    owners = list(dict.fromkeys(one.name for one, _nodes in found))
+    owners = list(dict.fromkeys(one.name for one, _nodes in credentials))
     session.output.show_items("tokens", items, view, names=owners)
 
 
@@ -201,7 +207,7 @@ def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, li
     nodes = [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
     answers = session.client.settings(nodes)
     compared = session.client.settings(nodes, tag_of(own)) if own else {}
-    found: dict[tuple[_Row, int], list[int]] = {}
+    nodes_by_row: dict[tuple[_Row, int], list[int]] = {}
     for node, answer in answers.items():
         if not isinstance(answer, NodeSettings):
             session.output.warn(f"the tokens of node {node} are unknown: {answer.message}")
@@ -212,8 +218,8 @@ def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, li
         # Without their ids, two tokens of one owner look the same, so equal rows are numbered.
         for row, count in Counter(map(_row, own if has_our_file else reported)).items():
             for number in range(count):
-                found.setdefault((row, number), []).append(node)
-    return [(row, admitting) for (row, _number), admitting in found.items()]
+                nodes_by_row.setdefault((row, number), []).append(node)
+    return [(row, admitting) for (row, _number), admitting in nodes_by_row.items()]
 
 
 @timeout_means(None)
@@ -236,25 +242,25 @@ def revoke(
     with folder.together():
         lines = folder.tokens(must_exist=True)
         names = [_without_secret(name, lines) for name in names]
-        gone = _named_lines(folder, lines, names)
-        left = [line for line in lines if line not in gone]
-        rules = list(_rules_to_revoke(folder, names, gone, left))
+        revoked = _named_lines(folder, lines, names)
+        left = [line for line in lines if line not in revoked]
+        rules = list(_rules_to_revoke(folder, names, revoked, left))
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
         # `folder_at` has checked --confirm.
         plan = Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
         if not approve(session, plan):
             return
-        folder.change_tokens(revoke=gone)
-    items = [{"id": line.id, "name": line.name, "role": line.role} for line in gone]
+        folder.change_tokens(revoke=revoked)
+    items = [{"id": line.id, "name": line.name, "role": line.role} for line in revoked]
     cluster = cluster_of(folder, session.settings)
     where = f" from cluster {printable(cluster)}" if cluster else ""
-    view = [f"removed{where}: {printable(line.name)} ({line.role}), id {line.id}" for line in gone]
+    view = [f"removed{where}: {printable(line.name)} ({line.role}), id {line.id}" for line in revoked]
     session.output.show("tokens", {"cluster": cluster or None, "items": items}, view, items=items, names=names)
-    if _has_own_credential(session.settings, gone):
+    if _has_own_credential(session.settings, revoked):
         session.output.warn(
             "you have revoked your own credential; give your context another one before the nodes get the file"
         )
-    for line in gone:
+    for line in revoked:
         if line.host and not has_id(line.host):
             session.output.note(
                 f"Never write cert:{line.host} into the file again: that line would admit the revoked certificate."
@@ -295,9 +301,9 @@ def _has_own_credential(settings: Settings, lines: Sequence[TokenLine]) -> bool:
 
 
 def _rules_to_revoke(
-    folder: CertificateFolder, names: list[str], gone: list[TokenLine], left: list[TokenLine]
+    folder: CertificateFolder, names: list[str], revoked: list[TokenLine], left: list[TokenLine]
 ) -> Iterator[Finding]:
-    owners = {owner_of(one.host) for one in gone if one.host}
+    owners = {owner_of(one.host) for one in revoked if one.host}
     by_name = [line for line in left if line.host in owners]
     measured = f"the line `{by_name[0]}` would still admit the certificate" if by_name else "no other line admits them"
     revoke_all = folder.command(Command("token revoke", *names, *(line.id for line in by_name)))
@@ -309,11 +315,14 @@ def _rules_to_revoke(
 
     measured = "an admin is left" if has_admin(left) else "no admin would be left"
     wanted = "an admin, who can change members and rebuild nodes"
-    yield finding("admin-left", has_admin(left) or not has_admin(gone), measured, wanted, hint=hint, overridable=True)
+    yield finding("admin-left", has_admin(left) or not has_admin(revoked), measured, wanted, hint=hint, overridable=True)
 
 
 def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
-    """Return the id of a token that was given itself or as its file. A name or an id stays as it is."""
+    """Return the id of the token, if `name` is a token or the file of one, so that no output shows the secret.
+
+    An owner's name or an id stays as it is. An unknown word that looks like a token is shortened.
+    """
     if not name.isprintable() or any(owner_name(name) in {owner_name(line.name), line.id} for line in lines):
         return name
     secret = name

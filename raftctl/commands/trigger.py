@@ -15,7 +15,7 @@ from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import best_successor, no_successor, why_unfit
-from raftctl.cluster.models import BEFORE_LOG
+from raftctl.cluster.models import BEFORE_LOG, LogId, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.command_table import instead_on_etcd, unsupported_options
 from raftctl.commands.options import AllOption, NodeOption, ToOption, argument, node_option, option
@@ -207,10 +207,11 @@ def _again(session: Session, command: Command) -> Command:
 def _perform_on_all(
     session: Session, observed: Observation, actions: Sequence[Action], later: Command, *, strict: bool = False
 ) -> None:
-    """Serve the fit nodes, and name the other members.
+    """Carry out the actions on the nodes that are fit for them, and report the other members as skipped.
 
-    A rule that fails on a node that is up refuses the whole command, because its hint can be followed at once. With
-    `strict`, so does a rule that fails on any node.
+    A node that is not up is skipped if a rule refuses its action. If a rule refuses the action of a node that is up,
+    the whole command is refused, because the operator can follow the rule's hint at once. With `strict`, or if no
+    node would be left, every refusal ends the command.
     """
     later = _again(session, later)
     chosen = {one.node for one in actions}
@@ -287,4 +288,8 @@ def _candidate(observed: Observation, *, replaces: bool) -> int:
     if not voters:
         why, hint = no_leader(observed)
         raise CtlError("no_leader", why, hint=hint)
-    return max(voters, key=lambda one: (observed.is_up(one.node_id), one.last_log or BEFORE_LOG, -one.fitness)).node_id
+
+    def chance(voter: NodeStatus) -> tuple[bool, LogId, int]:
+        return observed.is_up(voter.node_id), voter.last_log or BEFORE_LOG, -voter.fitness
+
+    return max(voters, key=chance).node_id

@@ -44,7 +44,7 @@ def _editing(
 ) -> Iterator[tuple[Path, str, ConfigFile]]:
     """Lock the configuration file, and yield its path, its text and its parsed contents.
 
-    With `forgets`, the context is unbound from its cluster afterwards.
+    With `forgets`, raftctl afterwards forgets which cluster the context has reached.
     """
     path = config_path()
     with exclusive(path, dry_run=dry_run):
@@ -106,7 +106,7 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
 
 
 def _without_unset(table: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a table without its empty tables, its values None, which TOML lacks, and a driver that was not chosen."""
+    """Return a table without the unset values: None (which TOML lacks), empty tables, and an empty driver."""
     kept = {}
     for key, value in table.items():
         if value in (None, {}) or (key, value) == ("driver", ""):
@@ -158,25 +158,26 @@ def _table(values: Mapping[str, Any], *, inline: bool) -> Any:
 def _last_comments(text: str, name: str) -> tuple[str, str]:
     """Return the header that follows the last table of a context, and the comments before that header.
 
-    The comments describe the next table, not the context.
+    The comments describe the next table, but tomlkit deletes them with the context. If no table follows, the
+    header is empty, and the comments are those at the end of the file.
     """
     header = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(#.*)?")
-    own = False
+    is_in_context = False
     comments = ""
     for line in text.splitlines(keepends=True):
         found = header.fullmatch(line.rstrip("\n"))
         if found is not None:
             parts = [part.strip().strip("\"'") for part in found[1].split(".")]
             is_own = parts[:2] == ["contexts", name]
-            if own and not is_own:
+            if is_in_context and not is_own:
                 return line, comments
-            own = is_own
+            is_in_context = is_own
             comments = ""
         elif line.lstrip().startswith("#"):
             comments += line
         elif line.strip():
             comments = ""
-    return "", comments if own else ""
+    return "", comments if is_in_context else ""
 
 
 def _put_back(text: str, header: str, comments: str) -> str:

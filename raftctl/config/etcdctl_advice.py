@@ -31,7 +31,7 @@ def warn_of_missing_password(settings: Settings) -> None:
 
 
 def hint_after_failure(settings: Settings) -> Advice:
-    """Return which part the variables had in a connection or a login that has failed."""
+    """Return a hint on whether etcdctl's variables were used for a connection or a login that has failed."""
     names = ", ".join(etcdctl.names_set())
     try:
         if not names or settings.engine is not Engine.ETCD:

@@ -3,9 +3,12 @@
 The data is in one JSON file in the state directory. If that file cannot be written, nothing is remembered,
 and a warning says so.
 
-`known-clusters.json` is one JSON object, with the key `NAME in FILE` for each context and its
-configuration file. A missing or unreadable file counts as empty. An empty `id` means that no cluster is
-known. In that case, `name` is kept only if `context use` has unbound the context.
+
+`known-clusters.json` is one JSON object, with the key `NAME in FILE` for each context and its configuration file.
+A missing or unreadable file counts as empty.
+
+A context is *bound* to the cluster that it has reached, and refuses any other. An entry with an empty `id` belongs
+to an *unbound* context. Such an entry keeps its `name` only if `context use` has unbound the context.
 
 Version 0.2 writes the context's name alone as the key. raftctl falls back on such an entry if one of
 the context's endpoints is among the entry's `nodes`.
@@ -53,11 +56,12 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def recall(context: str) -> KnownCluster | None:
     """Return the cluster that a context has reached."""
-    known = _read()
-    found = known.get(_key(context))
-    if found is None and context in known and _has_endpoint_in(context, known[context]):
-        return known[context]
-    return found if found is not None and found.id else None
+    entries = _read()
+    entry = entries.get(_key(context))
+    if entry is not None:
+        return entry if entry.id else None
+    old_entry = entries.get(context)  # as version 0.2 writes it
+    return old_entry if old_entry is not None and _has_endpoint_in(context, old_entry) else None
 
 
 def last_reached(context: str) -> KnownCluster | None:
@@ -82,7 +86,8 @@ def unbind(context: str, *, is_same: bool = False) -> None:
 
     Args:
         context: The name of the context.
-        is_same: Whether the context stays as it is, and is neither new nor removed.
+        is_same: Whether the context itself is unchanged. It is false for a context that was added or removed,
+            for which the cluster's name is forgotten too.
     """
     known = _read()
     if (found := known.get(_key(context)) or known.get(context)) is not None:

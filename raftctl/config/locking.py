@@ -1,4 +1,4 @@
-"""Lets one command at a time read, change and replace a file."""
+"""Locks a file so that one command at a time edits it, and replaces files without leaving them incomplete."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from typing import BinaryIO, Final
 from raft_engine.common.durable import keep_attributes
 from raftctl.config.warning import warn
 
-_ONLY_THE_FILE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
+_CANNOT_REPLACE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
 """The errors of a directory whose files can be overwritten, but not replaced."""
-_held: Final[set[tuple[int, Path]]] = set()
-"""The directories that are locked, each with its thread."""
+_locked: Final[set[tuple[int, Path]]] = set()
+"""The locks that this process holds, each as the id of its thread and the directory."""
 
 
 @contextmanager
@@ -30,17 +30,17 @@ def exclusive(path: str | Path, *, dry_run: bool = False) -> Iterator[None]:
     A dry run takes no lock, because that would create the directory.
     """
     folder = Path(os.path.realpath(path)).parent
-    mine = threading.get_ident(), folder
-    if dry_run or mine in _held:
+    own_lock = threading.get_ident(), folder
+    if dry_run or own_lock in _locked:
         yield
         return
-    with ExitStack() as held:
-        _held.add(mine)
-        held.callback(_held.discard, mine)
+    with ExitStack() as cleanup:
+        _locked.add(own_lock)
+        cleanup.callback(_locked.discard, own_lock)
         with suppress(OSError):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-            held.callback(os.close, handle)
+            cleanup.callback(os.close, handle)
             try:
                 fcntl.flock(handle, fcntl.LOCK_EX)
             except OSError as error:
@@ -77,6 +77,6 @@ def replace_file(target: Path, data: bytes) -> None:
             Path(name).unlink(missing_ok=True)
             raise
     except OSError as error:
-        if error.errno not in _ONLY_THE_FILE or not target.exists():
+        if error.errno not in _CANNOT_REPLACE or not target.exists():
             raise
         target.write_bytes(data)

@@ -1,8 +1,9 @@
 """Decides which driver a context gives to a node.
 
-A driver in a node's table is the operator's choice. There is one exception: up to 0.5.0, raftctl wrote a default
-into the table of every member of etcd, and the context's driver replaced that default. Later versions write none.
-So a context is from that time if every member has a driver.
+
+A driver in a node's table is the operator's choice, with one exception. Up to 0.5.0, raftctl itself wrote the default
+driver into the table of every member of etcd. Such a value is no choice, so the context's driver overrides it. Later
+versions write no driver, so a context counts as written by an old version if every member has a driver.
 """
 
 from __future__ import annotations
@@ -40,8 +41,11 @@ def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEn
     for member, number in numbers.items():
         nodes[number] = replace(nodes.get(number, NodeEntry()), member=member)
     numbered = replace(context, nodes=nodes)
-    if any(_choice(numbered, node) != node.driver for node in nodes.values()) and context.driver is not None:
-        return replace(numbered, driver=None)  # every member has its own driver, which would be taken for a default
+    # If every member now has a driver, a chosen one may look like a default of an old version. The context's driver
+    # would then override it. No member needs the context's driver in that case, so it is removed.
+    is_choice_mistaken = any(_choice(numbered, node) != node.driver for node in nodes.values())
+    if is_choice_mistaken and context.driver is not None:
+        return replace(numbered, driver=None)
     return numbered
 
 

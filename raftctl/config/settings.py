@@ -154,7 +154,7 @@ class Settings:
         Raises:
             CtlError: `config` or `usage` if a setting is invalid.
         """
-        _ = self.output, self.color
+        _ = self.output, self.color  # reading a setting raises its error
         for name in ("context", "confirm", "reason"):
             text: str = getattr(self.flags, name) or ""
             if not text.isascii() and any("\ud800" <= character <= "\udfff" for character in text):
@@ -169,7 +169,7 @@ class Settings:
         """The name of the context, or None if endpoints were given or there is no current context.
 
         An endpoint on the command line excludes the context, so that the context's token is not sent to other
-        hosts.
+        hosts. With `--engine etcd` and etcdctl's variables, a current context of raft_engine is ignored too.
         """
         named = self.flags.context
         if named is None and not self.flags.endpoint:
@@ -196,6 +196,7 @@ class Settings:
             raise no_such_context(name, config)
         entry = config.contexts[name]
         for key in ("timeout", "request_timeout", "backup_max_age"):
+            # Parsed only to report an invalid value now.
             if (time := getattr(entry, key)) is not None:
                 parse_duration(time, self._key(key), may_be_zero=key == "timeout", code="config")
         for node_id, node in entry.nodes.items():
@@ -238,9 +239,7 @@ class Settings:
 
     @functools.cached_property
     def bare_hosts(self) -> dict[str, str]:
-        """The endpoints that were written without a scheme and a port. The key is each endpoint's URL with
-        the default port.
-        """
+        """The endpoints that were written without a scheme and a port, each by its URL with the default port."""
         if self.engine is Engine.ETCD:
             return {}
         written = self._chosen_endpoints().texts
@@ -253,11 +252,10 @@ class Settings:
 
     @functools.cached_property
     def always_tls(self) -> bool:
-        """Whether every node is asked over TLS: an endpoint is https, or an option or the context
-        names certificates.
+        """Whether every node is asked over TLS: an endpoint is https, or an option or the context names certificates.
 
-        An environment variable may be intended for other clusters, so a variable affects only endpoints
-        without a scheme.
+        Certificates in an environment variable do not count, because they may be intended for other clusters.
+        They turn TLS on only for endpoints that are written without a scheme.
         """
         if any(url.lower().startswith("https:") for url in self._chosen_endpoints().texts):
             return True
@@ -374,7 +372,10 @@ class Settings:
 
     @property
     def _timeout_of_etcdctl_s(self) -> float:
-        """etcdctl's timeouts only lengthen a request, because a short one may be meant for the connection alone."""
+        """The longest of etcdctl's timeouts, or 0 if they do not apply.
+
+        It may lengthen raftctl's timeouts but never shortens them, because it may be meant only for connecting.
+        """
         return etcdctl.longest_timeout_s() if self.follows_etcdctl else 0.0
 
     def timeout_s(self, default_s: float) -> float:
@@ -433,10 +434,11 @@ class Settings:
 
     @property
     def may_use_login_of_etcdctl(self) -> bool:
-        """Whether the endpoints are those for which etcdctl's user and password are meant.
+        """Whether etcdctl's user and password may be sent to the chosen endpoints.
 
-        A context is one cluster, so one common endpoint is enough. If the variables name no cluster, they are meant
-        for the typed endpoints, as in etcdctl.
+        They are meant for the endpoints that etcdctl connects to. All endpoints of a context belong to one cluster,
+        so it is enough that etcdctl connects to one of them. If etcdctl's variables name no endpoints, the login
+        is meant for the endpoints on the command line, as it is in etcdctl.
         """
         if self.endpoints_are_of_context:
             return any(map(etcdctl.connects_to, self.endpoints))
@@ -448,7 +450,7 @@ class Settings:
 
     @property
     def password_of_etcdctl(self) -> str | None:
-        """etcdctl's password, if it is meant for this user and these endpoints. It also completes a context."""
+        """etcdctl's password, if it is meant for this user and these endpoints. The user may be that of a context."""
         login = etcdctl.login()
         is_for_user = login.user is None or login.user == self.user
         return login.password if is_for_user and self.may_use_login_of_etcdctl else None
@@ -465,12 +467,14 @@ class Settings:
         password = written.text.partition(":")[2]
         is_given = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
         is_user_of_context = self.context is not None and self.context.user == written.text
-        if (is_given or is_user_of_context) and self._separate_password not in {None, password}:
+        may_have_separate_password = is_given or is_user_of_context
+        if may_have_separate_password and self._separate_password not in {None, password}:
             return None
         return password
 
     @functools.cached_property
     def _separate_password(self) -> str | None:
+        """The password in RAFTCTL_PASSWORD or in a password file, as opposed to one inside the user's name."""
         from_env = variable("PASSWORD")
         if from_env is not None and self.flags.password_file is None:
             return from_env
@@ -554,15 +558,19 @@ class Settings:
 
 
 def _is_current_of_raft_engine(config: ConfigFile) -> bool:
-    """Return whether the current context is known to be one of raft_engine. Few contexts name that engine."""
+    """Return whether the current context is known to belong to a raft_engine cluster.
+
+    A context without `engine` may be used with `--engine etcd`, so other evidence is needed: a setting that only
+    raft_engine uses, or the record of the cluster that the context last reached. Only etcd's record has peers.
+    """
     name = config.current_context or ""
     entry = config.contexts.get(name)
     if entry is None or is_of_etcd(entry):
         return False
     if entry.engine or entry.sandbox or entry.token_file:
         return True
-    known = last_reached(name)
-    return known is not None and not known.peers
+    reached = last_reached(name)
+    return reached is not None and not reached.peers
 
 
 def _no_cluster(engine: Engine) -> CtlError:

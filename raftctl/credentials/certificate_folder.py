@@ -6,6 +6,13 @@
 machine's directory has the only copy of its node's key. The machine's copies of the node's certificate,
 `ca.crt` and `tokens` are kept up to date. A new CA is listed in `ca.crt` before the earlier CA, which stays
 trusted until it is dropped.
+
+The terms of this module:
+
+- A *stem* is the base name of a certificate's files, such as `node-1` or `client-alice`.
+- A client's certificate has two DNS names. The first, `STEM.DOMAIN`, names its *owner*. The second adds an *id*, so
+  that one certificate can be revoked without the owner's others.
+- A line of the tokens file *admits* a certificate if it gives a role to one of the certificate's names.
 Source: docs/security.md.
 """
 
@@ -53,14 +60,10 @@ _CLIENT: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,54}[a-z0-9])?")
 
 
 class Wanted(NamedTuple):
-    """A certificate to create. If `hosts` is empty or `days` is None, the value comes from the certificate
-    that is renewed.
-    """
+    """A certificate to create. Empty `hosts`, or `days` of None, are taken from the certificate that is renewed."""
 
     stem: str
-    """The base name of the certificate's files, such as `node-1` or `client-alice`. It is also the name
-    within the domain.
-    """
+    """The base name of the certificate's files, such as `node-1` or `client-alice`."""
     hosts: tuple[str, ...]
     days: int | None
     role: str = ""
@@ -111,7 +114,7 @@ class CertificateFolder:
         self.tokens_file = path / TOKENS_FILE
         self._dry_run = dry_run
         self._pending: dict[Path, NewFile] | None = None
-        """The files of a `together` block."""
+        """The files that the running `together` block will write, or None outside such a block."""
         self._obsolete: list[Path] = []
         """The files and empty directories that are deleted at the end of a `together` block."""
 
@@ -122,7 +125,10 @@ class CertificateFolder:
         return self.machines.get(stem, self.path) / f"{stem}.key"
 
     def has_key(self, stem: str) -> bool:
-        """Return whether this copy has a certificate's key. Git brings a colleague's renewed certificate, but not its key."""
+        """Return whether this directory has the key that belongs to a certificate.
+
+        In a clone, Git brings a certificate that a colleague has renewed, but not its new key.
+        """
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.certificate(stem), self.key(stem), password=b"")
         except OSError as error:  # the code that uses a damaged file reports it
@@ -158,11 +164,11 @@ class CertificateFolder:
         path = self.certificate(_AUTHORITY)
         _latest, *earlier = certificates_in(path)
         old = {authority.subject for authority in earlier}
-        late = [file.stem for file in self.files() if file != path and certificates_in(file)[0].issuer in old]
-        late = [stem for stem in late if not self.is_revoked(stem)]
-        if late:
-            message = f"{listed(late)}: still signed by an earlier CA"
-            hint = Advice("renew first", self.command(Command("cert renew", *late)))
+        unrenewed = [file.stem for file in self.files() if file != path and certificates_in(file)[0].issuer in old]
+        unrenewed = [stem for stem in unrenewed if not self.is_revoked(stem)]
+        if unrenewed:
+            message = f"{listed(unrenewed)}: still signed by an earlier CA"
+            hint = Advice("renew first", self.command(Command("cert renew", *unrenewed)))
             raise CtlError("refused", message, unchanged=True, hint=hint)
         if earlier:
             self.write([NewFile(path, first_of(_read(path)), PUBLIC)], replaces=True)
@@ -186,9 +192,7 @@ class CertificateFolder:
         authority = self._authority()
         domain = self.domain
         paths = [(self.certificate(one.stem), self.key(one.stem)) for one in wanted]
-        existing = (
-            one for one, (certificate, key) in zip(wanted, paths, strict=True) if certificate.exists() or key.exists()
-        )
+        existing = (one for one in wanted if self.certificate(one.stem).exists() or self.key(one.stem).exists())
         hint = self._instead_of(next(existing, wanted[0]))
         if not renew:
             check_absent([path for pair in paths for path in pair], hint)
@@ -251,7 +255,11 @@ class CertificateFolder:
 
     @cached_property
     def machines(self) -> dict[str, Path]:
-        """The machines' directories that are still next to the certificate directory, by `node-ID`."""
+        """The directories of machines, by the stem of their node.
+
+        A directory counts if it is next to the certificate directory, has the node's present certificate, and the
+        node's key is not kept in the certificate directory instead.
+        """
         found = {}
         for stem in (f"node-{node_id}" for node_id in self.node_ids()):
             with suppress(OSError, CtlError):
@@ -270,6 +278,7 @@ class CertificateFolder:
         return []
 
     def _place_of(self, stem: str) -> Path:
+        """Return the path of a machine's directory, such as `orders-1` for the stem `node-1`."""
         return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"
 
     def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:
@@ -313,10 +322,11 @@ class CertificateFolder:
         )
 
     def _credential(self, wanted: Wanted, own: str) -> str:
-        """Return the DNS name with a client's id.
+        """Return the second DNS name of a client's certificate, which is its owner's name `own` with an id.
 
-        A renewal keeps the id, so that the nodes need no new tokens file. A revoked id is never kept. An id
-        whose line was removed from the tokens file never gets a role again.
+        A renewal keeps the id, so that the nodes need no new tokens file. A revoked id is never kept. If the
+        renewal gives a role, the id is kept only if the tokens file still lists it. Otherwise the role would
+        also admit the earlier certificate again.
         """
         present = self.certificate(wanted.stem)
         earlier = next(filter(has_id, certificates_in(present)[0].hosts), "") if present.exists() else ""
@@ -398,7 +408,9 @@ class CertificateFolder:
         """Rewrite the tokens file, at most once in a `together` block. The file's other lines stay as they are.
 
         Args:
-            revoke: Further lines to drop. A certificate's line, or a token's id, stays as a comment.
+            add: The lines to append.
+            drop: The lines to delete.
+            revoke: The lines to replace with a comment that records their revocation.
         """
         lines = read_lines(self.tokens_file) if self.tokens_file.exists() else []
         kept = [text for text, client in lines if client not in drop and client not in revoke]
@@ -415,7 +427,8 @@ class CertificateFolder:
         """Write the files of the block atomically when the block ends. Other commands wait meanwhile.
 
         Yields:
-            A list for calls that must succeed before any file gets its final name. A dry run makes them too.
+            A list to which the block may add functions. They are called, also in a dry run, before any file gets
+            its final name. If one of them fails, no file is written.
         """
         first: list[Callable[[], None]] = []
         is_new = not self.path.exists()

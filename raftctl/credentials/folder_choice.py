@@ -39,35 +39,35 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
         CtlError: `other_cluster` if a cluster is named and something shows that the directory belongs to another one.
     """
     flags = settings.flags
-    own = folder_beside(_authority(settings))
+    of_context = folder_beside(_authority(settings))
     is_named = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
     path = path_of(str(directory or FOLDER), "--dir", code="usage")
-    if directory is None and own is not None and own.resolve() != path.resolve():
-        path = _choose_between(path, own, flags, may_be_absent=may_be_absent)
+    if directory is None and of_context is not None and of_context.resolve() != path.resolve():
+        path = _choose_between(path, of_context, flags, may_be_absent=may_be_absent)
     folder = CertificateFolder(path, dry_run=flags.dry_run)
     if is_named and (folder.files() or folder.tokens_file.exists()):
         _check_belongs(folder, settings, is_typed=directory is not None)
     return folder
 
 
-def _choose_between(local: Path, own: Path, flags: Flags, *, may_be_absent: bool) -> Path:
-    """Return `./certs`, or the other directory that the context has. Warn if the user may expect the one that is not used."""
+def _choose_between(local: Path, of_context: Path, flags: Flags, *, may_be_absent: bool) -> Path:
+    """Choose between `./certs` and the context's directory. Warn if the user may expect the one that is not used."""
     if flags.context or flags.endpoint:
-        return own
+        return of_context
     if variable("CONTEXT"):
         if local.exists():
-            warn(f"this command uses {own} instead of ./{local}, because RAFTCTL_CONTEXT is set")
-        return own
+            warn(f"this command uses {of_context} instead of ./{local}, because RAFTCTL_CONTEXT is set")
+        return of_context
     if local.exists():
-        warn(f"this command uses ./{local}, but the current cluster has its certificates in {own}")
+        warn(f"this command uses ./{local}, but the current cluster has its certificates in {of_context}")
         return local
-    return local if may_be_absent and not flags.confirm else own
+    return local if may_be_absent and not flags.confirm else of_context
 
 
 def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: bool) -> None:
     """Refuse another cluster's directory. Lack of evidence only warns, because a script may add its context last."""
     belongs = _belongs(folder, settings)
-    if belongs or (belongs is None and is_typed):
+    if belongs or (belongs is None and is_typed):  # without evidence, a directory from --dir is trusted
         return
     named = f"context {settings.context_name}" if settings.context_name else "these endpoints"
     hint = "pass that cluster's directory with --dir"

@@ -69,6 +69,6 @@ def record_members(folder: CertificateFolder, before: Mapping[str, str], after: 
         return []
     removed = {int(node): url for node, url in before.items() if node not in after}
     with changing_notes(folder) as notes:
-        notes.readmit([*map(int, after), *removed])
+        notes.readmit([*map(int, after), *removed])  # a node that is removed again is not decommissioned yet
         notes.removed |= removed
     return [*removed]

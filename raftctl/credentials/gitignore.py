@@ -1,4 +1,7 @@
-"""The `.gitignore` of a cluster's directory. The tokens files hold only hashes, and stay tracked, so that revocations travel."""
+"""Writes the `.gitignore` of a cluster's directory.
+
+The tokens files are not ignored. They hold only hashes, and git is how a revocation reaches the other copies.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ _PATTERNS: Final = ("*.key", "*.token", "/*-{cluster}.toml", "*.raftbackup", "/{
 
 
 def ignore_secrets(folder: CertificateFolder, cluster: str) -> None:
-    """Add the patterns to the `.gitignore` next to the certificate directory. Patterns that were edited since stay so."""
+    """Add the patterns to the `.gitignore` next to the certificate directory, once. Later edits of them are kept."""
     path = folder.path.parent / ".gitignore"
     with os_errors_as("config", f"{path} cannot be read"):
         present = read_bytes(path) if path.exists() else b""

@@ -25,6 +25,7 @@ _UNPRIVILEGED: Final = 1024
 _TYPED: Final = re.compile(
     r"(?:([0-9]{1,18})=)?(\[[^\]]+\]|[^:/=]+|[^/=]*::[^/=]*|(?:\w+:){7}\w+)(?::([0-9]{1,5})(?::([0-9]{1,5}))?)?"
 )
+"""Matches `[ID=]HOST[:PORT[:RAFT-PORT]]`. HOST is a name, an IPv4 address, or an IPv6 address with or without brackets."""
 
 
 class Machine(NamedTuple):
@@ -94,7 +95,8 @@ def _default_raft_port(management_port: int) -> int:
 def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> str:
     """Return the text of node.toml. Its paths are relative, so that the directory can be moved.
 
-    With `advertises`, a node with an IPv4 address listens on all addresses too, like a node with a host name.
+    A node whose machine is named by a host name listens on all addresses, and advertises that name. With
+    `advertises`, a node with an IPv4 address does the same.
     """
     listen = machine
     advertise = ""
@@ -135,7 +137,10 @@ def with_addresses(settings: str, machine: Machine) -> str:
 
 
 def with_tuning(settings: str, others: Iterable[Path]) -> str:
-    """Return the text of a node.toml with the tuning of other machines' directories. The latest edit wins."""
+    """Return the text of a node.toml with the tuning settings of the other machines' directories.
+
+    If those differ, the value from the most recently modified file is used.
+    """
     values = parse_settings(settings)
     for path in sorted((place / SETTINGS_FILE for place in others if machine_in(place)), key=os.path.getmtime):
         values |= {name: value for name, value in parse_settings(read_text(path)).items() if name.startswith(TUNING)}

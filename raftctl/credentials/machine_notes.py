@@ -4,9 +4,9 @@
     # decommissioned: node 3
     # timer: backups on node 1 with token 5f3a9c1e
 
-A removed node is decommissioned once its machine is disabled or gone. The comments travel with the revocations, and
-every release keeps them. Their order means nothing, so two copies can be merged by keeping the lines of both. The
-machines do not get them.
+A removed node counts as *decommissioned* once its machine is disabled or gone. The notes are comments in the tokens
+file, so that they are shared together with its revocations, and so that earlier releases keep them. Their order means
+nothing, so two copies can be merged by keeping the lines of both. The machines get the file without the notes.
 """
 
 from __future__ import annotations
@@ -87,7 +87,10 @@ def notes_of(folder: CertificateFolder) -> MachineNotes:
 
 @contextmanager
 def changing_notes(folder: CertificateFolder) -> Iterator[MachineNotes]:
-    """Yield the notes, and write their changes. They describe what is already done, so a failure is only a warning."""
+    """Yield the notes, and write them back if the block has changed them.
+
+    The notes record what is already done, so a failure to write them is only a warning.
+    """
     with exclusive(folder.tokens_file):
         text = _text_of(folder)
         notes = parse_notes(text)

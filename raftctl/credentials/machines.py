@@ -18,7 +18,7 @@ from raftctl.errors import CtlError
 
 
 def context_names(folder: CertificateFolder) -> list[str]:
-    """Return the names for a directory's context: the cluster's name, and one for the case that it is taken."""
+    """Return the possible names of a directory's context: the cluster's name, and a fallback if that name is taken."""
     with suppress(CtlError):
         place = hashlib.sha256(os.fsencode(folder.path.resolve())).hexdigest()[:6]
         return [folder.domain, f"{folder.domain[:57]}-{place}"]
@@ -48,7 +48,7 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
     found = {one.node_id: one for place in folder.machines.values() if (one := machine_in(place)) is not None}
     taken = {one.place for one in found.values()}
     free = [place for place in _endpoints(folder) if place not in taken]
-    # The latest node takes the latest endpoint of its host.
+    # If several nodes share a host, they get its endpoints in order: the highest id takes the last endpoint.
     for node_id in sorted(set(folder.node_ids()) - found.keys(), reverse=True):
         hosts = folder.hosts_of(f"node-{node_id}")
         fitting = [place for place in free if place[0] in hosts]
@@ -73,20 +73,24 @@ def can_be_services(machines: Collection[Machine]) -> bool:
 
 
 def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]) -> set[int]:
-    """Return the nodes that the context no longer lists, which is all that version 0.5 records of a removal.
+    """Return the nodes that count as removed because the context no longer lists their endpoints.
 
-    A node with a directory counts only if the context has seen it as a member. Otherwise a colleague has added it.
+    Version 0.5 left no other record of a removal. But a machine that a colleague has added is unlisted too, and has
+    a directory here. So a node with a directory counts only if the context has seen it as a member.
     """
     context = context_of(folder)
     endpoints = _endpoints(folder)
     if context is None or not endpoints or not {*endpoints} <= {one.place for one in machines}:
         return set()
-    known = last_reached(context[0])
-    seen = known.nodes if known else {}
-    unlisted = [one for one in machines if one.place not in endpoints]
-    return {
-        one.node_id for one in unlisted if seen.get(one.url) == one.node_id or f"node-{one.node_id}" not in folder.machines
-    }
+    name, _entry = context
+    reached = last_reached(name)
+    member_at = reached.nodes if reached else {}
+    dropped = set()
+    for one in machines:
+        was_member = member_at.get(one.url) == one.node_id
+        if one.place not in endpoints and (was_member or f"node-{one.node_id}" not in folder.machines):
+            dropped.add(one.node_id)
+    return dropped
 
 
 def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:

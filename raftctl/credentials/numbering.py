@@ -1,8 +1,12 @@
 """Decides what the hosts typed for `cluster new` mean: further machines, or a correction of earlier machines.
 
+
 A machine can be corrected until its node has been a member. `ID=HOST` corrects one machine. Hosts without ids
-correct the whole list if they evidently repeat the list. Otherwise the hosts are further machines, so that a
-script may name one machine at a time.
+replace the whole earlier list if they evidently repeat it (see `_spare_ids`). Otherwise they are further machines,
+so that a script may name one machine at a time.
+
+In this module, an earlier machine is *unused* if its node has never been a member. Its id is *spare* if a
+corrected list no longer has the machine, so that a new host may take the id.
 """
 
 from __future__ import annotations
@@ -45,7 +49,7 @@ def numbered(
     last = max([0, *present, *members, *named])
     machines = []
     for one in typed:
-        node_id = one.node_id or ids_at.get(one.place)
+        node_id = one.node_id or ids_at.get(one.place)  # the typed id, or that of the earlier machine at this address
         if not node_id and spare:
             node_id = spare.pop(0)
         elif not node_id:
@@ -61,7 +65,7 @@ def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_fo
     kept = {ids_at[one.place] for one in typed if one.place in ids_at}
     repeats_most = 2 * len(kept) > len(unused)
     repeats_some_in_full_list = bool(kept) and len(typed) >= len(unused)
-    is_as_long_as_before = not is_formed and 1 < len(typed) == len(unused)
+    is_as_long_as_before = not is_formed and len(typed) > 1 and len(typed) == len(unused)
     if repeats_most or repeats_some_in_full_list or is_as_long_as_before:
         return sorted(unused.keys() - kept)
     return []

@@ -88,6 +88,10 @@ def write(
 
 
 def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]], *, replaces: bool) -> None:
+    """Write every file under a temporary name, then call `first`, then give the files their names.
+
+    Signals are deferred from the first call on, so that Ctrl-C cannot leave only some of the files replaced.
+    """
     drafts = [(file.path.with_name(f".{file.path.name}.{os.getpid()}"), file) for file in files]
     new_directories = {file.path.parent for file in files if not os.path.lexists(file.path.parent)}
     try:
@@ -136,14 +140,14 @@ def _put(draft: Path, path: Path, *, replaces: bool) -> None:
     Raises:
         FileExistsError: The name is taken.
     """
-    if not replaces:
-        try:
-            os.link(draft, path)
-        except OSError as error:
-            if error.errno not in _WITHOUT_LINKS:
-                raise
-            if os.path.lexists(path):
-                raise FileExistsError(errno.EEXIST, "exists", str(path)) from error
-        else:
-            return
-    draft.replace(path)
+    if replaces:
+        draft.replace(path)
+        return
+    try:
+        os.link(draft, path)  # unlike a rename, this fails if the name is taken
+    except OSError as error:
+        if error.errno not in _WITHOUT_LINKS:
+            raise
+        if os.path.lexists(path):
+            raise FileExistsError(errno.EEXIST, "exists", str(path)) from error
+        draft.replace(path)
