@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raft_engine.common.durable import keep_attributes
+from raft_engine.common.durable import keep_attributes, sync_directory
 from raftctl.config.warning import warn
 
 _CANNOT_REPLACE: Final = frozenset({errno.EBUSY, errno.EACCES, errno.EPERM, errno.EROFS})
@@ -65,7 +65,10 @@ def write_synced(file: BinaryIO, data: bytes) -> None:
 
 
 def replace_file(target: Path, data: bytes) -> None:
-    """Replace a file atomically, and keep its owner, group and mode. A file that is a mount point is overwritten instead."""
+    """Replace a file atomically and durably, and keep its owner, group and mode.
+
+    A file that cannot be replaced, such as a mount point, is overwritten instead.
+    """
     try:
         handle, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}-")
         try:
@@ -79,4 +82,8 @@ def replace_file(target: Path, data: bytes) -> None:
     except OSError as error:
         if error.errno not in _CANNOT_REPLACE or not target.exists():
             raise
-        target.write_bytes(data)
+        with target.open("wb") as file:
+            write_synced(file, data)
+        return
+    with suppress(OSError):  # the new file is in place, so an error must not report that nothing was written
+        sync_directory(target.parent)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raftctl.config.locking import replace_file
 from raftctl.output.document import as_text
 
 
@@ -86,3 +87,29 @@ def test_an_endless_file_is_read_only_to_the_limit(cluster, raftctl, monkeypatch
 def test_json_is_valid_in_every_encoding(monkeypatch, encoding):
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding))
     assert json.loads(as_text(["é \U0001f600", float("inf")]).encode(encoding)) == ["é \U0001f600", None]
+
+
+@pytest.fixture
+def synced(monkeypatch):
+    """The inodes that are synced, in order."""
+    inodes = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: inodes.append(os.fstat(descriptor).st_ino))
+    return inodes
+
+
+def test_replaced_file_is_synced_before_its_directory(tmp_path, synced):
+    target = tmp_path / "config.toml"
+    replace_file(target, b"new")
+    assert synced == [target.stat().st_ino, tmp_path.stat().st_ino]
+
+
+def test_mounted_file_is_overwritten_and_synced(tmp_path, synced, monkeypatch):
+    def refuse(_source, _target):
+        raise OSError(errno.EBUSY, "it is a mount point")
+
+    target = tmp_path / "config.toml"
+    target.write_bytes(b"old and longer")
+    monkeypatch.setattr(Path, "replace", refuse)
+    replace_file(target, b"new")
+    assert target.read_bytes() == b"new"
+    assert synced[-1] == target.stat().st_ino
