@@ -90,9 +90,9 @@ class Security(msgspec.Struct, frozen=True):
         """
         if self.tls is None or self.why_not_accepted(certificate):
             return None
-        found = [known for known in self.tokens if known.host and known.host in certificate.hosts]
-        if found:
-            return max(found, key=lambda known: known.role)
+        matching = [line for line in self.tokens if line.host and line.host in certificate.hosts]
+        if matching:
+            return max(matching, key=lambda line: line.role)
         nodes = sorted(node_ids(certificate, self.tls.domain))
         return Token(Role.MONITOR, f"node-{nodes[0]}", b"") if nodes else None
 

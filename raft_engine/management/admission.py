@@ -123,6 +123,7 @@ class Admission:
         """
         descriptors = descriptors_max()
         most = connections_max(descriptors)
+        # Descriptors are assigned lowest first, so a high number shows that other files have used up the rest.
         if len(self._clients) <= most and client.descriptor < descriptors - reserved(descriptors):
             return
         idle = self._longest_idle(client, now)
@@ -133,10 +134,12 @@ class Admission:
         raise ProblemError("too_many_connections", f"{len(self._clients) - 1} connections are open, and all are in use")
 
     def _longest_idle(self, newcomer: Client, now: float) -> Client | None:
+        """Return the best connection to close, or None. The candidates of the last search are used up first."""
         while True:
             while self._candidates:
                 since, client = self._candidates.popleft()
-                if client.idle_since == since and client is not newcomer:
+                is_still_idle = client.idle_since == since
+                if is_still_idle and client is not newcomer:
                     return client
             if now < self._looked_at + _LOOK_EVERY_S:
                 return None
@@ -197,7 +200,7 @@ class Bodies:
     def __init__(self) -> None:
         self.held_bytes = 0
 
-    def takes(self, count: int) -> bool:
+    def try_take(self, count: int) -> bool:
         """Count further bytes and return True. If the bytes would exceed the limit, return False instead."""
         if self.held_bytes + count > BODIES_BYTES_MAX:
             return False
@@ -210,7 +213,7 @@ class Bodies:
         Raises:
             ProblemError: The bytes exceed the limit, and are not counted.
         """
-        if not self.takes(count):
+        if not self.try_take(count):
             detail = f"the requests in progress occupy {self.held_bytes} bytes; nothing was accepted"
             hint = "try again later, with fewer large requests at once"
             raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint=hint)

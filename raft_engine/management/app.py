@@ -72,17 +72,17 @@ class ManagementApp:
         self.events: Final = EventLog(self.context)
         self._key_values = KeyValueRoutes(self.context)
         self._open = OpenRequests(self.context, self._reply_problem)
-        rows = [_Row(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
-        rows.sort(key=lambda row: not row.endpoint.is_call)  # the router tries one route after the other
-        self._decoders = {row.endpoint.path: row.decoder for row in rows if row.endpoint.is_call}
+        apps = [_EndpointApp(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
+        apps.sort(key=lambda app: not app.endpoint.is_call)  # calls come first, because the router tries routes in order
+        self._decoders = {app.endpoint.path: app.decoder for app in apps if app.endpoint.is_call}
         self._routes = [
-            Route(row.endpoint.path.replace("membership/{id}", "membership/{id:int}"), row, methods=row.methods)
-            for row in rows
+            Route(app.endpoint.path.replace("membership/{id}", "membership/{id:int}"), app, methods=app.methods)
+            for app in apps
         ]
         self._router = Router(self._routes, redirect_slashes=False)
 
     def standing(self) -> HeaderList:
-        """Return the headers of a reply to an unknown client."""
+        """Return the headers of a reply to an unknown client. With tokens, they do not reveal the term or the leader."""
         return PLAIN_HEADERS if self.context.node.security.tokens else self.context.standing()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -188,7 +188,7 @@ class ManagementApp:
     async def stream(self, scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
         """Send a reply in pieces, as long as its client has access."""
         state = state_of(scope)
-        if state.answering is not None:
+        if state.answering is not None:  # the client has lost access, and `reply` only waits for its refusal to be sent
             await self.reply(scope, send, reply, PLAIN_HEADERS)
             return
         self.count(scope, reply)
@@ -214,13 +214,14 @@ class ManagementApp:
             await send({"type": "http.response.body", "body": b""})
 
     async def reply(self, scope: Scope, send: Send, reply: Reply, standing: HeaderList) -> None:
+        """Send a complete reply with the status headers `standing`, after the audit log has the end of the change."""
         self._open.discard(scope)
         state = state_of(scope)
         change = state.change
         state.change = None
         if change is not None:
             await self.context.node.audit.end(change, reply)
-        if state.answering is not None:
+        if state.answering is not None:  # the client has lost access, and another task is sending the refusal
             await state.answering
             return
         self.count(scope, reply)
@@ -272,7 +273,7 @@ class ManagementApp:
         await self.reply(scope, send, reply, self.context.standing(fresh=True))
 
 
-class _Row:
+class _EndpointApp:
     """The ASGI application of one endpoint."""
 
     def __init__(self, app: ManagementApp, endpoint: Endpoint) -> None:
@@ -306,6 +307,7 @@ class _Row:
         await app.reply_result(scope, receive, send, reply)
 
     async def _mutate(self, scope: Scope, body: bytes, call: Call, caller: Caller) -> Reply:
+        """Decode the body and call the handler, unless the Idempotency-Key shows that the request was answered before."""
         decoded = decode_json(body, call.fields, self.decoder)
         expect = read_expectation(call.query)
         if expect is not None:
@@ -353,8 +355,9 @@ def _leaves_body(scope: Scope) -> bool:
     arriving = state.arriving
     if fields is None or arriving is None or arriving.is_complete or not scope["http_version"].startswith("1"):
         return False
-    if fields.expect is not None and not arriving.has_begun:
+    if fields.expect is not None and not arriving.has_begun:  # without 100 Continue, the body may or may not come
         return True
+    # A length with this many digits announces a body that is too large to be worth skipping.
     return len(fields.content_length or b"") >= len(str(JSON_BODY_BYTES_MAX))
 
 

@@ -154,16 +154,16 @@ class AuditLog:
         """
 
         def read() -> list[dict[str, Any]]:
-            found: list[dict[str, Any]] = []
+            records: list[dict[str, Any]] = []
             for line in self._file.newest_first():
                 with suppress(*UNREADABLE):  # a full disk may have cut the line off
                     if b'"event":"refused"' not in line:
-                        found.append(msgspec.json.decode(line, type=dict))
-                if len(found) > limit:
+                        records.append(msgspec.json.decode(line, type=dict))
+                if len(records) > limit:
                     break
-            return found
+            return records
 
-        await self._written()
+        await self._wait_for_writes()
         lines = await in_daemon_thread(read, "raft-history")
         return lines[:limit][::-1], len(lines) <= limit
 
@@ -171,16 +171,16 @@ class AuditLog:
         """Write what was counted, and wait a moment for the disk."""
         for client in list(self._timers):
             self._log_refused(client)
-        await self._written()
+        await self._wait_for_writes()
 
-    async def _written(self) -> None:
+    async def _wait_for_writes(self) -> None:
         if self._writing:
             await asyncio.wait(self._writing, timeout=WRITE_S)
 
     def _line(self, facts: dict[str, object]) -> str:
         at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        known = {name: fact for name, fact in facts.items() if fact is not None}
-        return printable_json(msgspec.json.encode({"at": at, "node": self._node_id} | known).decode())
+        given = {name: fact for name, fact in facts.items() if fact is not None}
+        return printable_json(msgspec.json.encode({"at": at, "node": self._node_id} | given).decode())
 
     async def _write(self, **facts: object) -> None:
         """Write one line; return when it is written, or after a second. Never raises."""
@@ -189,11 +189,11 @@ class AuditLog:
         summary = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
         extra = {"detail": summary, "audit": msgspec.Raw(line)}
         logger.info("%s", text, extra=extra)
-        if not await self._is_written(line) and not logger.isEnabledFor(logging.INFO):
+        if not await self._try_append(line) and not logger.isEnabledFor(logging.INFO):
             # The alarm promises that the node's log has the line, so use a level that is enabled.
             logger.log(logging.WARNING if logger.isEnabledFor(logging.WARNING) else logging.ERROR, "%s", text, extra=extra)
 
-    async def _is_written(self, line: bytes) -> bool:
+    async def _try_append(self, line: bytes) -> bool:
         """Append a line, and return whether that has succeeded within a second."""
         if len(self._writing) > _WAITING_MAX:
             self.dropped += 1

@@ -63,7 +63,9 @@ class Authentication:
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._guessing: OrderedDict[str, float] = OrderedDict()
-        """For each network, the time at which all its wrong guesses are forgiven."""
+        """For each network, the time at which all its wrong guesses are forgiven. Each wrong guess adds
+        `SECONDS_PER_GUESS`, so the distance from now measures how many guesses still count.
+        """
         self._tried: OrderedDict[tuple[str, bytes], float] = OrderedDict()
         """For each pair of an address and a token's digest, the time until which the pair is
         remembered.
@@ -98,14 +100,14 @@ class Authentication:
         is_new = not self.was_tried(client, digest)
         if is_new:
             self._check_may_guess(client)
-        known = security.token_of(digest)
+        token = security.token_of(digest)
         self._tried[client, digest] = self._now() + REMEMBERED_S
         self._tried.move_to_end((client, digest))
         if len(self._tried) > TRIED_MAX:
             self._tried.popitem(last=False)
-        if known is None and is_new:
+        if token is None and is_new:
             self._count_guess(client)
-        return _admit_token(known, needed)
+        return _admit_token(token, needed)
 
     def was_tried(self, client: str, digest: bytes) -> bool:
         """Return whether this token was sent from this address within the last hour."""
@@ -146,26 +148,26 @@ def check_again(security: Security, authorization: bytes | None, needed: Role, c
         _admit_token(security.token_of(digest), needed)
 
 
-def _admit_token(known: Token | None, needed: Role) -> Caller:
-    if known is None:
+def _admit_token(token: Token | None, needed: Role) -> Caller:
+    if token is None:
         raise _unauthorized("the request has a token that this node does not know", _UNKNOWN_HINT)
-    if known.role < needed:
-        raise ProblemError("forbidden", f"the role of token {known.name} is {known.role}, but this request needs {needed}")
-    return Caller(known.name, "token")
+    if token.role < needed:
+        raise ProblemError("forbidden", f"the role of token {token.name} is {token.role}, but this request needs {needed}")
+    return Caller(token.name, "token")
 
 
 def _admit_certificate(security: Security, certificate: Certificate, needed: Role) -> Caller:
-    known = security.token_of_certificate(certificate)
+    token = security.token_of_certificate(certificate)
     named = ", ".join(certificate.names) or certificate.subject
     if why := security.why_not_accepted(certificate):
         detail = f"the certificate of {named} is not accepted: {why}"
         raise ProblemError("unauthorized", detail, hint="use another certificate, or send a token")
-    if known is None:
+    if token is None:
         detail = f"no line of the tokens file names the certificate of {named}"
         raise ProblemError("unauthorized", detail, hint=_UNLISTED_HINT)
-    if known.role < needed:
-        raise ProblemError("forbidden", f"the role of certificate {named} is {known.role}, but this request needs {needed}")
-    return Caller(known.name, "certificate")
+    if token.role < needed:
+        raise ProblemError("forbidden", f"the role of certificate {named} is {token.role}, but this request needs {needed}")
+    return Caller(token.name, "certificate")
 
 
 def digest_of(authorization: bytes | None) -> bytes | None:

@@ -43,10 +43,10 @@ class Preconditions(msgspec.Struct, frozen=True):
 
     def none_match(self, tag: bytes | None) -> bool:
         """Return whether If-None-Match accepts the tag."""
-        known = self.if_none_match
-        if known is None or tag is None:
+        unwanted = self.if_none_match
+        if unwanted is None or tag is None:
             return True
-        return not (known.is_any or tag in known.strong or tag in known.weak)
+        return not (unwanted.is_any or tag in unwanted.strong or tag in unwanted.weak)
 
     def allow(self, revision: int | None) -> bool:
         """Return whether a key at `revision` may be written. A revision of None means that the key
@@ -58,10 +58,10 @@ class Preconditions(msgspec.Struct, frozen=True):
     def as_condition(self) -> Condition | None:
         """Return the equivalent condition for a log entry, or None if there is no equivalent condition."""
         wanted = self.if_match
-        known = self.if_none_match
-        if wanted is None and known is not None and known.is_any:
+        unwanted = self.if_none_match
+        if wanted is None and unwanted is not None and unwanted.is_any:
             return Condition(absent=True)
-        if known is None and wanted is not None and len(wanted.strong) == 1:
+        if unwanted is None and wanted is not None and len(wanted.strong) == 1:
             [tag] = wanted.strong
             if tag.isdigit() and len(tag) < len(str(REVISION_MAX)):
                 return Condition(revision=int(tag))

@@ -53,8 +53,10 @@ class Context:
         self.requests: Final[defaultdict[tuple[str, str, int], int]] = defaultdict(int)
         """The number of replies by method, route (never the path itself) and status."""
         self.stopping = False
+        # The node's own part of the status when `etag` last looked at it, and how often that part has changed.
         self._node_seen: object = None
         self._node_changes = 0
+        # The cached headers of `standing`, the values that they were built from, and when they expire.
         self._standing: HeaderList = []
         self._standing_for: object = None
         self._standing_until = 0.0
@@ -75,7 +77,9 @@ class Context:
         return raft
 
     def admit(self, scope: Scope, needed: Role) -> Caller:
-        """Return the client of a request, whose fields are in `scope`.
+        """Check that the client of a request has the role `needed`, and return that client.
+
+        The role is noted in the request's state, so that `why_revoked` can repeat the check later.
 
         Raises:
             ProblemError: The client may not make this request.
@@ -104,6 +108,7 @@ class Context:
         return None
 
     def _identify(self, scope: Scope, needed: Role) -> Caller:
+        """Check the credentials, and note in `is_known` whether they are valid. They may be valid for a lower role only."""
         client = scope.get("client")
         state = state_of(scope)
         state.is_known = False
@@ -125,7 +130,7 @@ class Context:
             return True
         state = state_of(scope)
         if state.is_known is None and state.fields is not None:
-            with suppress(ProblemError):
+            with suppress(ProblemError):  # the route has not checked the credentials; this check sets `is_known`
                 self._identify(scope, Role.MONITOR)
         return bool(state.is_known)
 

@@ -145,14 +145,14 @@ def _replication_bodies(metrics: RaftMetrics) -> dict[int, schema.ReplicationBod
     return {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())}
 
 
-def _scrub_body(found: Comparison) -> schema.ScrubBody:
+def _scrub_body(comparison: Comparison) -> schema.ScrubBody:
     return schema.ScrubBody(
-        finished_at=utc(found.finished_at),
-        index=found.index,
-        equal=list(found.equal),
-        differing=list(found.differing),
-        not_comparable=list(found.not_comparable),
-        missing=list(found.missing),
+        finished_at=utc(comparison.finished_at),
+        index=comparison.index,
+        equal=list(comparison.equal),
+        differing=list(comparison.differing),
+        not_comparable=list(comparison.not_comparable),
+        missing=list(comparison.missing),
     )
 
 
@@ -264,9 +264,9 @@ def _incarnations(membership: Membership) -> dict[int, list[str]]:
     named: list[dict[NodeId, Incarnation]] = [*membership.configs, membership.learners]
     for config in named:
         for node_id, incarnation in sorted(config.items()):
-            known = by_node.setdefault(node_id, [])
-            if incarnation not in known:
-                known.append(incarnation)
+            incarnations_of_node = by_node.setdefault(node_id, [])
+            if incarnation not in incarnations_of_node:
+                incarnations_of_node.append(incarnation)
     return by_node
 
 

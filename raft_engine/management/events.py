@@ -51,16 +51,16 @@ class EventLog:
         """Yield the stream for one listener; it ends when the endpoint stops."""
         if self._watching is None:
             self._watching = asyncio.create_task(self._watch(), name="events")
-        seen = self._number(last_id)
+        last_sent = self._number(last_id)
         while not self._context.stopping:
             news = self._news
-            if seen is None or self._is_gone(seen):
-                seen = self._count
-                yield _encode(f"{self._era}-{seen}", "status", self._status())
+            if last_sent is None or self._is_gone(last_sent):
+                last_sent = self._count
+                yield _encode(f"{self._era}-{last_sent}", "status", self._status())
                 continue
-            missed = [text for number, text in self._kept if number > seen]
+            missed = [text for number, text in self._kept if number > last_sent]
             if missed:
-                seen = self._count
+                last_sent = self._count
                 yield b"".join(missed)
                 continue
             if not await wait_set(news, SIGN_OF_LIFE_S):
@@ -75,8 +75,9 @@ class EventLog:
             return None
         return int(number) if int(number) <= self._count else None
 
-    def _is_gone(self, seen: int) -> bool:
-        return self._count - seen > len(self._kept)
+    def _is_gone(self, last_sent: int) -> bool:
+        """Return whether some of the events after this number are no longer kept."""
+        return self._count - last_sent > len(self._kept)
 
     async def close(self) -> None:
         """End every stream. The endpoint is stopping already."""
@@ -146,13 +147,17 @@ def _name(alarm: dict[str, Any]) -> tuple[object, object]:
 
 
 def _per_target(
-    before: dict[str, Any], now: dict[str, Any], kind: str, look: Callable[[dict[str, Any]], dict[str, Any]]
+    before: dict[str, Any], now: dict[str, Any], kind: str, facts_of: Callable[[dict[str, Any]], dict[str, Any]]
 ) -> Iterator[Event]:
+    """Yield an event for each follower whose facts have changed. `facts_of` picks them from its replication status.
+
+    A follower that is new in the status gets an event only if one of its facts is set.
+    """
     old = before.get("replication") or {}
     new = now.get("replication") or {}
     for node_id, target in new.items():
-        shown = look(target)
+        shown = facts_of(target)
         is_blank = all(value in {False, None} for value in shown.values())
-        is_news = shown != look(old[node_id]) if node_id in old else not is_blank
+        is_news = shown != facts_of(old[node_id]) if node_id in old else not is_blank
         if is_news:
             yield kind, {"node": int(node_id), **shown}

@@ -90,11 +90,15 @@ class KeyForwarder(WriteForwarder):
         return WriteOutcome(log_id, BadCommand(result) if isinstance(result, str) else result)
 
     async def _is_final(self, error: RaftError) -> bool:
-        """Wait only for a leader. Whatever a leader refuses, it would refuse to its own clients too."""
+        """Return whether an error ends the write instead of causing a retry.
+
+        A write is retried only to find the leader. The leader's own refusals go to the client, as they would
+        without forwarding.
+        """
         return isinstance(error, ForwardingRefusedError | Overloaded | QuorumNotEnough | Stopped)
 
     def _redirection(self, detail: str) -> RaftError:
-        """Return the error for a write that found no leader. If one is known but takes nothing, send the client there."""
+        """Return the error for a write that no leader took. If a leader is known, the error refers the client to it."""
         code = RefusalCode.NOT_LEADER if self.has_other_leader else RefusalCode.NO_LEADER
         return ForwardToLeader(Refusal(code, detail))
 

@@ -25,7 +25,9 @@ class Replays:
 
     def __init__(self) -> None:
         self._running: dict[bytes, bytes] = {}
+        """The fingerprint of each request in progress, by its key."""
         self._replies: OrderedDict[bytes, tuple[bytes, Reply]] = OrderedDict()
+        """The fingerprint and the reply of each answered request, by its key."""
 
     def begin(self, key: bytes, *what: bytes) -> Reply | None:
         """Return the first reply if this request was answered before. Otherwise the request counts
@@ -39,14 +41,14 @@ class Replays:
                 progress.
         """
         fingerprint = sha256(b"\0".join(sha256(part).digest() for part in what)).digest()
-        known = self._running.get(key)
+        first_fingerprint = self._running.get(key)
         reply: Reply | None = None
-        if known is None and key in self._replies:
-            known, reply = self._replies[key]
-        if known is None:
+        if first_fingerprint is None and key in self._replies:
+            first_fingerprint, reply = self._replies[key]
+        if first_fingerprint is None:
             self._running[key] = fingerprint
             return None
-        if known != fingerprint:
+        if first_fingerprint != fingerprint:
             detail = "this Idempotency-Key was used with another request"
             raise ProblemError("idempotency_key_reused", detail, hint="use a new key for each new request")
         if reply is None:

@@ -20,28 +20,28 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
     if loaded is None:
         return []
     settings = loaded.settings
-    found = []
+    alarms = []
     now = time.time()
     if settings.mode == "allow":
         detail = "connections without TLS are accepted, so a process between two nodes can force plaintext"
-        found.append(Alarm("tls_not_required", detail, 'set tls.mode = "require" on every node, then send SIGHUP', node_id))
+        alarms.append(Alarm("tls_not_required", detail, 'set tls.mode = "require" on every node, then send SIGHUP', node_id))
     if settings.accept_expired:
         detail = "expired certificates are accepted"
         hint = "renew the expired certificates, remove accept_expired from [tls], then send SIGHUP"
-        found.append(Alarm("expired_accepted", detail, hint, node_id))
+        alarms.append(Alarm("expired_accepted", detail, hint, node_id))
     if loaded.own.chain[0].fingerprint in settings.refuse:
         detail = f"tls.refuse lists the certificate of this node, {settings.cert}, so others refuse it, too"
         hint = Hint(run("renew it", "raftctl cert node", node_id, "--renew"), "then copy both files here")
-        found.append(Alarm("own_certificate_refused", detail, hint, node_id))
+        alarms.append(Alarm("own_certificate_refused", detail, hint, node_id))
     path = loaded.own.path(now)
     for one in path.certificates:
         if now < one.not_before:
             hint = "correct the clock of this machine, or of the machine that issued the certificate"
-            found.append(Alarm("certificate_not_yet_valid", _dates(loaded, path, one, now), hint, node_id))
+            alarms.append(Alarm("certificate_not_yet_valid", _dates(loaded, path, one, now), hint, node_id))
         elif now > one.renewal_due:
             code = "certificate_expires" if one.is_valid_at(now) else "certificate_expired"
-            found.append(Alarm(code, _dates(loaded, path, one, now), _renewal(loaded, path, one, node_id), node_id))
-    return found
+            alarms.append(Alarm(code, _dates(loaded, path, one, now), _renewal(loaded, path, one, node_id), node_id))
+    return alarms
 
 
 def why_worse(new: LoadedTls, present: LoadedTls, management: str) -> str:
@@ -61,7 +61,9 @@ def why_worse(new: LoadedTls, present: LoadedTls, management: str) -> str:
     refuse = new.settings.refuse
     if path.own.fingerprint in refuse and present.own.chain[0].fingerprint not in refuse:
         return f"tls.refuse lists the certificate in {new.settings.cert}"
-    return "" if why_misnamed(present, management) else why_misnamed(new, management)
+    if why_misnamed(present, management):  # clients refuse the present certificate too
+        return ""
+    return why_misnamed(new, management)
 
 
 def why_misnamed(loaded: LoadedTls | None, management: str) -> str:
@@ -78,6 +80,7 @@ def why_misnamed(loaded: LoadedTls | None, management: str) -> str:
 
 
 def _dates(loaded: LoadedTls, path: CertificatePath, one: Certificate, now: float) -> str:
+    """Return a sentence that compares the validity of one certificate of the path with this machine's clock."""
     file = loaded.settings.ca if one is path.authority else loaded.settings.cert
     if now < one.not_before:
         when = f"is not valid before {utc(one.not_before)}"
@@ -89,8 +92,10 @@ def _dates(loaded: LoadedTls, path: CertificatePath, one: Certificate, now: floa
 
 
 def _renewal(loaded: LoadedTls, path: CertificatePath, one: Certificate, node_id: NodeId) -> str:
-    """Return advice on how to renew a certificate. If `raftctl cert` created the authority, the
-    authority names the domain.
+    """Return advice on how to renew a certificate.
+
+    The advice depends on whether `raftctl cert` issued it. An authority of raftctl is recognised by its only name,
+    which is the cluster's domain.
     """
     if one in path.intermediates or path.authority is None or path.authority.names != (loaded.settings.domain,):
         return "renew it with its issuer, which is not raftctl (the node reloads the files automatically)"

@@ -84,8 +84,10 @@ class CertificateWatch:
         self.watch = FileWatch()
         self._lock = asyncio.Lock()
         """Serialises changes. Settings are checked in a thread, and the latest settings must win."""
-        self._of_files: Alarm | None = None
-        self._of_settings: Alarm | None = None
+        self._files_alarm: Alarm | None = None
+        """Set while the files that the present settings name cannot be used."""
+        self._settings_alarm: Alarm | None = None
+        """Set while new settings are not in use, because their files cannot be used."""
         self._failing_since: float | None = None
         self._read_at = 0.0
 
@@ -95,8 +97,8 @@ class CertificateWatch:
             present = self._tls.loaded
             if present is None:
                 return
-            is_due = self._failing_since is not None and time.monotonic() >= self._read_at + RETRY_S
-            if not is_due and not await self.watch.has_changed(_files_of(present.settings)):
+            is_retry_due = self._failing_since is not None and time.monotonic() >= self._read_at + RETRY_S
+            if not is_retry_due and not await self.watch.has_changed(_files_of(present.settings)):
                 return
             try:
                 await self._load(present.settings, self._management)
@@ -104,9 +106,9 @@ class CertificateWatch:
                 now = time.monotonic()
                 self._failing_since = self._failing_since or now
                 if now >= self._failing_since + ALARM_AFTER_S:
-                    self._of_files = self._alarm(self._of_files, error)
+                    self._files_alarm = self._alarm(self._files_alarm, error)
             else:
-                self._of_files = self._failing_since = None
+                self._files_alarm = self._failing_since = None
 
     async def use(self, settings: TlsSettings | None, management: str = "") -> bool:
         """Switch to other settings, or reload the files of the same settings. Return whether the
@@ -124,11 +126,11 @@ class CertificateWatch:
             except ConfigError as error:
                 if present is not None and settings == present.settings:
                     self._failing_since = self._failing_since or time.monotonic()
-                    self._of_files = self._alarm(self._of_files, error)
+                    self._files_alarm = self._alarm(self._files_alarm, error)
                 else:
-                    self._of_settings = self._alarm(self._of_settings, error)
+                    self._settings_alarm = self._alarm(self._settings_alarm, error)
                 return False
-            self._of_files = self._of_settings = self._failing_since = None
+            self._files_alarm = self._settings_alarm = self._failing_since = None
             return True
 
     async def _load(self, settings: TlsSettings | None, management: str) -> None:
@@ -163,6 +165,7 @@ class CertificateWatch:
         return loaded
 
     def _alarm(self, before: Alarm | None, error: ConfigError) -> Alarm:
+        """Return the alarm that replaces `before`. The error is logged only if there was no alarm before."""
         if before is None:
             logger.warning("the new certificates cannot be used, so the earlier certificates stay in use: %s", error)
         hint = f"correct the files; {command_line('raft-engine check-config --config node.toml')} checks them"
@@ -170,7 +173,7 @@ class CertificateWatch:
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        not_loaded = [alarm for alarm in (self._of_files, self._of_settings) if alarm is not None]
+        not_loaded = [alarm for alarm in (self._files_alarm, self._settings_alarm) if alarm is not None]
         return (*not_loaded, *alarms_of(self._tls.loaded, self._node_id))
 
 

@@ -16,9 +16,11 @@ These rules complete those of the core:
 - A damaged node takes no full snapshot, which would replace its last intact one.
 - A damaged leader chooses its successor itself, because only the leader knows the fitness of all
   voters.
-- A halted node restarts its engine only after reading its whole state without an error, because a
-  failed start would cost the cluster a voter. Proven damage outlasts that restart. An application that
-  passes an object as its state machine stays halted, as the object may hold part of a batch.
+- A halted node applies no entries, but still votes. A failed start would cost the cluster that vote, so
+  the node restarts its engine only after it has read its whole state without an error. Proven damage
+  is still known after that restart.
+- A node stays halted if the application passed its state machine as an object instead of a factory,
+  because the object may hold part of a batch.
 - Each node judges itself by the voters' digests, so a damaged leader cannot blame a healthy node.
 - A refused read gets the code `recovering`, after which released clients try another node. Digests
   travel in the request for a member's status, because a new kind of message would break the connection
@@ -69,9 +71,10 @@ class DamageWatch:
             one that 0.4.0 has stored is removed.
 
     Attributes:
-        note: The current findings.
+        note: The current findings, in the form in which they are stored.
         is_halted: Whether the state machine applies no more entries.
-        in_doubt: Set while the node is halted, or knows only of failed reads. Both are examined again.
+        in_doubt: Set while the node is halted, or while reads have failed without proving damage.
+            `Scrub.examine` waits for this event, and then reads the state again.
     """
 
     def __init__(self, engine: EngineLoop, known: KnownDamage, data_dir: DataDir, *, is_copy: bool, may_blame: bool) -> None:
@@ -92,7 +95,8 @@ class DamageWatch:
         known.watch(self._update_soon)
         engine.apply_worker.damage_listener = self
         self._update(differs=self.note.differs if may_blame else "")
-        self.store()  # before the directory can lose its own mark of a copy
+        # The identity file records only for a while that the directory is a copy, so the note must take over at once.
+        self.store()
 
     @property
     def damage(self) -> Damage | None:
@@ -118,21 +122,26 @@ class DamageWatch:
         damage = self.damage
         if damage is None or damage.why == UNVERIFIED:
             return ()
-        seen = self._engine.watch.current()
-        node_id = seen.me.node_id
-        hint = self._repair(seen)
-        service = "is out of service" if seen.out_of_service else "serves only the keys that it can verify"
+        metrics = self._engine.watch.current()
+        node_id = metrics.me.node_id
+        hint = self._repair(metrics)
+        service = "is out of service" if metrics.out_of_service else "serves only the keys that it can verify"
         code = "state_damaged" if self.is_proven else "state_unreadable"
         return (Alarm(code, f"node {node_id} {service}: {damage.why}", hint, node_id),)
 
-    def _repair(self, seen: RaftMetrics) -> str:
-        """Return the hint of the alarm."""
+    def _repair(self, metrics: RaftMetrics) -> str:
+        """Return the repair that the alarm advises.
+
+        A failed read may pass, so at first no repair is advised. The usual repair rebuilds the node from
+        the others. Where that is impossible, the node can rebuild its state from its own snapshot and log,
+        unless that snapshot is only a point in the damaged database instead of a full copy.
+        """
         has_lasted = self.in_doubt.is_set() and self._loop.time() - self._doubted_since >= LASTING_S
         if not (self.is_proven or has_lasted):
             return "check the disk and the kernel log; the node serves again by itself when its disk can be read"
-        node_id = seen.me.node_id
-        membership = seen.membership.membership
-        has_no_successor = seen.leader == node_id and seen.transfer_to is None
+        node_id = metrics.me.node_id
+        membership = metrics.membership.membership
+        has_no_successor = metrics.leader == node_id and metrics.transfer_to is None
         may_rejoin = membership.allows_rejoin or node_id not in membership.voter_ids()
         if may_rejoin and not has_no_successor:
             return Hint(run("rebuild this node from the others", "raftctl rejoin-node", node_id))
@@ -160,10 +169,13 @@ class DamageWatch:
         self._update(is_copy=False, differs="" if equals_majority else self.note.differs)
 
     def may_halt(self, error: BaseException) -> bool:
-        """Record that no more entries can be applied. Return whether the engine should go on voting."""
+        """Record the error with which applying has stopped, and halt the node unless it is the only voter.
+
+        Return whether the node has halted. If so, its engine goes on voting; otherwise the engine fails.
+        """
         self._known.record_error(error)
-        seen = self._engine.watch.current()
-        self.is_halted = seen.membership.membership.voters() != {seen.me}
+        metrics = self._engine.watch.current()
+        self.is_halted = metrics.membership.membership.voters() != {metrics.me}
         self._update_soon()
         return self.is_halted
 
@@ -190,6 +202,7 @@ class DamageWatch:
             self.in_doubt.set()
             self._doubted_since = self._loop.time()
         self._engine.set_damage(self.damage)
+        # A thread that holds the lock may be writing an older note, so `_stored` cannot be trusted meanwhile.
         if self._storing.locked() or self.note != self._stored:
             self._engine._threads.run(self.store, lambda _: None)  # noqa: SLF001 (these threads end before a wipe)
 

@@ -29,9 +29,10 @@ class FileWatch:
     """
 
     def __init__(self) -> None:
-        self._seen: dict[Path, Stamp] | None = None
+        self._stamps: dict[Path, Stamp] | None = None
         """The state of the files at the last `read`."""
         self._call: asyncio.Future[Any] | None = None
+        """The latest call in a thread. It stays unfinished while the file system stalls."""
         self._one_at_a_time = asyncio.Lock()
         self._worker: Workers | None = None
 
@@ -56,7 +57,7 @@ class FileWatch:
         that do not respond.
         """
         try:
-            return await self._run(paths, lambda: _stamps_of(paths)) != self._seen
+            return await self._run(paths, lambda: _stamps_of(paths)) != self._stamps
         except ConfigError:
             return True
 
@@ -67,14 +68,15 @@ class FileWatch:
             ConfigError: The files do not respond. Errors of `load` are passed on.
         """
         # Before the files are read, so that a change during the read is detected.
-        self._seen = await self._run(paths, lambda: _stamps_of(paths))
+        self._stamps = await self._run(paths, lambda: _stamps_of(paths))
         return await self._run(paths, load)
 
     def forget(self) -> None:
         """Make the files count as changed."""
-        self._seen = None
+        self._stamps = None
 
     async def _run(self, paths: Sequence[Path], function: Callable[[], T]) -> T:
+        """Call `function` in a thread. Raise `ConfigError` if this call stalls, or an earlier one still does."""
         async with self._one_at_a_time:
             if self._call is None or self._call.done():
                 self._call = call = self._worker.call(function) if self._worker else in_daemon_thread(function, "raft-files")

@@ -90,7 +90,7 @@ def _rebuild_copy(store: DiskStore, data_dir: DataDir) -> None:
     """
     snapshot = data_dir.snapshots.newest()
     log = data_dir.log.state()
-    if store.applied().index > log.last.index:
+    if store.applied().index > log.last.index:  # a reset would lose the entries that only the database has
         return
     if snapshot is None and log.purged == BEFORE_LOG:
         store.restore(MemoryStore().snapshot(), BEFORE_LOG)

@@ -65,7 +65,8 @@ class Host(ABC):
     Attributes:
         node: The node, which sets this attribute before it calls any method.
         has_store: Whether clients may use the node's `store`. Otherwise the store has only raftctl's own keys.
-        is_renewed: Whether each engine gets a state machine that holds no part of a failed batch.
+        is_renewed: Whether the state machine is created or opened anew for each engine. Only then may a
+            halted engine restart by itself, because a reused object may hold part of the batch that failed.
         forwarded: Carries out the writes that other nodes forward. With None, such writes are
             refused.
         application: Carries out the calls of processes that are not members. It is None unless the
@@ -115,7 +116,7 @@ class Host(ABC):
         return None
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
-        """Return the alarms of the node together with those of the state machine."""
+        """Return the alarms `of_node`, followed by those of the state machine. The host may replace their hints."""
         return of_node
 
     async def prepare_stop(self) -> None:  # noqa: B027 (optional)
@@ -182,12 +183,15 @@ class Node:
         self._host = host
         host.node = self
         self._ending = ending
+        self._owns_process = ending is not None
+        """Whether the process exists to run this node. Otherwise the node is part of an application."""
         self._file = settings_file
         self._server: ManagementServer | None = None
         self._certificates = CertificateWatch(self.tls, config.node_id, config.advertise.management)
         self._tokens = TokenFile(lambda: self.config, self._use_config)
         self._watches: list[asyncio.Task[None]] = []
         self._reading: asyncio.Future[None] | None = None
+        """The latest task of `read_security`. The event loop alone would not keep it alive."""
         self.member = Member(
             self.data_dir,
             config.raft,
@@ -198,7 +202,7 @@ class Node:
             started=self._engine_started,
             on_failure=self._engine_failed,
             forwarded=host.forwarded,
-            status=self._status,
+            status=self._answer_member,
             tls=self.tls,
         )
         self._upload = UploadedBackup(self.member, lambda: self.advertised, lambda: host.state_kind)
@@ -334,21 +338,26 @@ class Node:
             for problem in (why_not_reached(config), why_misnamed(self.tls.loaded, config.advertise.management)):
                 if problem:
                     logger.warning("%s", problem)
-        own = tuple(self._certificates.alarms)
-        for alarm in self._host.alarms(own)[: len(own)]:  # with the host's hints, but without its own alarms
+        of_certificates = tuple(self._certificates.alarms)
+        # The host adapts the hints. It also appends its own alarms, which are not logged here.
+        for alarm in self._host.alarms(of_certificates)[: len(of_certificates)]:
             _log_alarm(alarm)
 
-    def _engine_started(self, raft: Raft) -> None:
-        known = raft.metrics().membership.log_id.index
+    def _audit_events_of(self, raft: Raft) -> None:
+        """Write the elections and membership changes that an engine sees to the audit log."""
+        last_membership_index = raft.metrics().membership.log_id.index
 
         def record(event: str, facts: dict[str, object]) -> None:
             # The changes of members in the log are committed again after every start.
             index = facts.get("index")
-            is_replayed = isinstance(index, int) and index <= known
+            is_replayed = isinstance(index, int) and index <= last_membership_index
             if not is_replayed:
                 self.audit.note(event, cluster_id=self.cluster_id or None, **facts)
 
         raft.record_with(record)
+
+    def _engine_started(self, raft: Raft) -> None:
+        self._audit_events_of(raft)
         if self.member.engine_starts == 1:
             self.audit.note("started", version=self.version)
         ask = self.member.ask_status
@@ -357,27 +366,37 @@ class Node:
         if self._host.is_renewed:
             self._scrub.examine(self.member)
         self._host.engine_started(raft)
-        # Until here, the node has referred to the previous engine. An engine without a term has no data.
-        if (previous := self.member.last_metrics) is not None and previous.term:
-            _collect_cycles(owns_process=self._ending is not None)
+        # Nothing refers to the previous engine any more, so its memory can be freed. If that engine never
+        # reached a term, it held no data, and a collection is not worth its time.
+        previous = self.member.last_metrics
+        if previous is not None and previous.term:
+            _collect_cycles(owns_process=self._owns_process)
 
     def _engine_failed(self) -> None:
         waits_for_disk = self._stays_on_full_disk and self.member.final_failure() is None
         if waits_for_disk or not self._ends_on_failure:
-            _collect_cycles(owns_process=self._ending is not None)
+            _collect_cycles(owns_process=self._owns_process)
             return
         logger.error("the engine failed, so the process exits (--exit-on-failure)")
         self.has_failed = True
         self.request_shutdown()
 
-    async def _status(self, digest_at: int | None) -> bytes:
-        """Return this node's status for another member, or the digest or the needs that the member asks for."""
+    async def _answer_member(self, digest_at: int | None) -> bytes:
+        """Return the JSON answer to another member's status request.
+
+        A new kind of message would break the connection to an earlier release. So one request carries three
+        questions, which its field `digest_at` tells apart: None asks for the status, `ASK_NEEDS` for
+        `Host.needs`, and any other value goes to the scrub, which reads it as the index of a digest.
+        """
+        if digest_at is None:
+            return await self._encoded_status()
         if digest_at == ASK_NEEDS:
             return msgspec.json.encode(await self._host.needs())
-        if digest_at is not None:
-            return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
-        # The module is loaded when it is needed, because an application may have no endpoint.
-        # The threads of `in_thread` may all be waiting for the disk.
+        return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
+
+    async def _encoded_status(self) -> bytes:
+        # An application without an endpoint may never need this module, so it is imported late. The import
+        # gets a thread of its own, because the threads of `in_thread` may all be waiting for the disk.
         name = "raft_engine.management.routes.cluster_status"
         module = await in_daemon_thread(lambda: importlib.import_module(name), "raft-import")
         status: bytes = await module.encoded_status(self)
@@ -448,6 +467,7 @@ class Node:
 
     @property
     def continues(self) -> dict[str, LogId]:
+        """The last entry that this cluster took over from each cluster that it replaced, by that cluster's id."""
         return {old.cluster_id: old.last for old in self.data_dir.identity.replaces if old.last is not None}
 
     @property
@@ -532,8 +552,11 @@ def _log_alarm(alarm: Alarm) -> None:
 
 
 def _collect_cycles(*, owns_process: bool) -> None:
-    """Free objects that refer to each other, such as a stopped engine with its caches. `serve`
-    makes automatic collections very rare. What an application has frozen is left as it is.
+    """Free objects that refer to each other, such as a stopped engine with its caches.
+
+    `serve` makes automatic collections very rare, so this one is explicit. `serve` also freezes its objects,
+    which hides them from the collector, so they are unfrozen for the collection. In an application's process,
+    frozen objects are the application's business, and stay frozen.
     """
     was_frozen = owns_process and gc.get_freeze_count() > 0
     if was_frozen:

@@ -14,9 +14,10 @@ So a round compares the states after one entry. Any node whose round is due begi
                        The question makes the voters read their states. Nothing is written.
     the log grows      The leader appends a mark, at which every node reads its state.
 
-Each node that has read asks the voters, and judges only itself. `raftctl verify digest`
-begins a round as well. The question is part of the request for a member's status, so an earlier
-release answers with its status, and counts as not comparable.
+A mark is a log entry that changes no data. Each node that has read its state asks the voters for their
+digests, and judges only itself. `raftctl verify digest` begins a round as well. The question is part of
+the request for a member's status, so an earlier release answers with its status, and counts as not
+comparable.
 
 A node leaves service only if its digest proves damage. The bytes of an application's own snapshot
 may differ for equal states, so there a difference only raises an alarm.
@@ -96,15 +97,15 @@ logger = logging.getLogger("raft_engine.node")
 
 
 class Named(Protocol):
-    """The names of a state machine, which may change while the members are upgraded."""
+    """Tells which code a state machine runs. The answers may change while the members are upgraded."""
 
     @property
     def program(self) -> str:
-        """Only equal programs are compared."""
+        """The name and version of the state machine. Only the digests of equal programs are compared."""
 
     @property
     def version(self) -> str:
-        """A difference from another version only raises an alarm."""
+        """The version of the application. If digests differ between versions, no node is blamed, but an alarm is raised."""
 
 
 class Scrub:
@@ -144,7 +145,9 @@ class Scrub:
         self._failed_rounds = 0
         """How many rounds have ended without verifying a copied directory."""
         age_s, self._read_s = _read_stamp(self._stamp)
-        due_in_s = max(self._pause_s() - age_s, min(PAUSE_MIN_S, self._pause_s()) * SHARE_OF_PAUSE[0])
+        rest_of_pause_s = self._pause_s() - age_s
+        earliest_s = min(PAUSE_MIN_S, self._pause_s()) * SHARE_OF_PAUSE[0]
+        due_in_s = max(rest_of_pause_s, earliest_s)
         self._round = asyncio.create_task(self._begin_after(0 if damage.damage else due_in_s), name="raft-scrub")
         self._ending = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
         self._ending.add_done_callback(lambda _: self._round.cancel())
@@ -178,7 +181,7 @@ class Scrub:
         if index == NEW_MARK:
             return msgspec.json.encode(DigestAnswer(self._machine.program, is_coming=await self._append_mark()))
         if self._store.last_applied.index == index and self._digest_at(index) is None:
-            self._take(await self._present_digest())
+            self._begin_comparing(await self._present_digest())
         digest = self._digest_at(index)
         if digest is None:
             is_behind = self._store.last_applied.index < index and not self.damage.is_halted
@@ -227,6 +230,7 @@ class Scrub:
     # -- beginning a round -------------------------------------------------------------------------
 
     def _pause_s(self) -> float:
+        """Return a randomised pause before the next round, or infinity if no round is wanted."""
         pause_s = max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
         if self.damage.note.is_copy:  # a copy serves no requests until a round succeeds
             pause_s = min(pause_s, (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10))
@@ -244,7 +248,11 @@ class Scrub:
         self._round = asyncio.create_task(work, name="raft-scrub")
 
     async def _begin_after(self, delay_s: float, *, needs_mark: bool = False) -> None:
-        """Begin a round after a delay, unless another node begins a round first."""
+        """Begin a round after a delay, unless another node begins a round first.
+
+        If the log is growing, or with `needs_mark`, the leader is asked for a mark. When the mark is applied,
+        `_on_mark` cancels this task and continues the round. Otherwise the node reads its present state.
+        """
         if delay_s == math.inf:
             return
         await asyncio.sleep(delay_s)
@@ -257,18 +265,20 @@ class Scrub:
         if self._interval_s and (needs_mark or is_busy) and await self._request_mark():
             await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))  # the mark ends this wait, unless the mark is lost
         try:
-            self._take(await self._present_digest(), may_repeat=not needs_mark)
+            self._begin_comparing(await self._present_digest(), may_retry_with_mark=not needs_mark)
         except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
             self._report(error)
             self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
 
     def _can_begin(self) -> bool:
-        """Return whether the state is worth reading. The state must not be in the middle of being
-        replaced, and a copied directory needs its peers.
+        """Return whether a round may begin now.
+
+        It may not while the node is halted, or while its state is being recovered or replaced. A copied
+        directory also waits for a leader, because only a comparison with other nodes can verify it.
         """
-        seen = self._raft.metrics()
-        is_alone = self.damage.note.is_copy and seen.leader is None
-        return not (self.damage.is_halted or is_alone or seen.recovery or seen.restoring)
+        metrics = self._raft.metrics()
+        is_alone = self.damage.note.is_copy and metrics.leader is None
+        return not (self.damage.is_halted or is_alone or metrics.recovery or metrics.restoring)
 
     async def _request_mark(self) -> bool:
         """Ask the leader for a mark, and return whether the leader appends it. A leader of an
@@ -294,31 +304,39 @@ class Scrub:
     def _on_mark(self, digest: Digest) -> None:
         if self._interval_s or self.damage.damage is not None:
             with suppress(RuntimeError):  # the event loop is closed
-                self._loop.call_soon_threadsafe(self._take, digest)
+                self._loop.call_soon_threadsafe(self._begin_comparing, digest)
 
-    def _take(self, digest: Digest, *, may_repeat: bool = False) -> None:
+    def _begin_comparing(self, digest: Digest, *, may_retry_with_mark: bool = False) -> None:
+        """Keep a digest for the questions of other nodes, and make it the subject of the current round."""
         self._digests.pop(digest.log_id.index, None)
         self._digests[digest.log_id.index] = digest
         if len(self._digests) > DIGESTS_MAX:
             del self._digests[next(iter(self._digests))]
-        self._continue_with(self._finish(digest, may_repeat=may_repeat))
+        self._continue_with(self._finish(digest, may_retry_with_mark=may_retry_with_mark))
 
     # -- finishing it ------------------------------------------------------------------------------
 
-    async def _finish(self, digest: Digest, *, may_repeat: bool) -> None:
-        """Wait for the read, compare its result, and plan the next round."""
+    async def _finish(self, digest: Digest, *, may_retry_with_mark: bool) -> None:
+        """Wait for the read, compare its result, and plan the next round.
+
+        Without a mark, a write may arrive before the voters have begun to read. They have then missed the entry
+        of the digest. With `may_retry_with_mark`, such a round is repeated at once, this time with a mark.
+        """
         index = digest.log_id.index
-        if may_repeat:
+        if may_retry_with_mark:
             await self._ask_voters(index)  # the voters must begin to read before the next entry arrives
         await self._check_log()
         await _until_over(digest)
         answers = await self._judge(digest)
         has_grown = self._raft.metrics().last_log.index > index
         has_passed = any(answer is not None and answer.has_passed for answer in answers.values())
-        is_missed = may_repeat and has_grown and has_passed
+        is_missed = may_retry_with_mark and has_grown and has_passed
         if self.damage.note.is_copy and not is_missed:
             self._failed_rounds += 1
-        self._continue_with(self._begin_after(0 if is_missed else self._pause_s(), needs_mark=is_missed))
+        if is_missed:
+            self._continue_with(self._begin_after(0, needs_mark=True))
+        else:
+            self._continue_with(self._begin_after(self._pause_s()))
 
     async def _judge(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
         """Act on a read that is over. Return the answers of the voters, if the read has succeeded."""
@@ -352,51 +370,61 @@ class Scrub:
         while True:
             answers = await self._ask_voters(digest.log_id.index)
             voters = self._raft.voter_ids if self._interval_s else [self._raft.node_id]
-            found = compare(digest.log_id.index, self._raft.node_id, own, answers, voters, time.time())
+            comparison = compare(digest.log_id.index, self._raft.node_id, own, answers, voters, time.time())
             is_coming = any(answer is not None and answer.is_coming for answer in answers.values())
-            if found.has_majority or not is_coming or self._loop.time() >= deadline:
-                self._act_on(found, digest, [answer for node in found.differing if (answer := answers[node])])
-            if not is_coming or self._loop.time() >= deadline or (found.has_majority and wait_s >= 1):
+            is_last_try = not is_coming or self._loop.time() >= deadline
+            if comparison.has_majority or is_last_try:
+                differing = [answer for node in comparison.differing if (answer := answers[node])]
+                self._act_on(comparison, digest, differing)
+            # A majority decides. Slower voters get about another second, so that the result names them too.
+            if is_last_try or (comparison.has_majority and wait_s >= 1):
                 return answers
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, ASK_AGAIN_S[1])
 
-    def _act_on(self, found: Comparison, digest: Digest, differing: list[DigestAnswer]) -> None:
-        """Record whether this node's state is wrong, or clear earlier findings. A copied directory
-        is suspect, so it counts as wrong even without a majority against it.
+    def _act_on(self, comparison: Comparison, digest: Digest, differing: list[DigestAnswer]) -> None:
+        """Record that this node's state is wrong, or clear earlier findings, or only raise an alarm.
+
+        Args:
+            differing: The answers of the voters whose digests differ from this node's.
         """
-        self.last = found
-        difference = found.difference + in_parts(differing_parts([digest.parts, *(answer.parts for answer in differing)]))
+        self.last = comparison
+        parts_of_nodes = [digest.parts, *(answer.parts for answer in differing)]
+        difference = comparison.difference + in_parts(differing_parts(parts_of_nodes))
         runs_other_code = any(one.version != self._machine.version for one in differing)
-        if runs_other_code and not (found.is_in_majority or self.damage.note.is_copy):
+        if runs_other_code and not (comparison.is_in_majority or self.damage.note.is_copy):
             cause = "the nodes run different code, so an edited command is the likely cause"
             self._disagree(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
             return
 
-        if self._is_wrong(found):
+        if self._is_wrong(comparison):
             self.damage.blame(f"{difference}; {AFTER_A_DEPLOY}" if self._machine.version else difference)
-        elif _is_confirmed(found):
-            self.damage.acquit(digest.findings, equals_majority=found.is_in_majority)
-        self._update_disagreement(found, difference)
+        elif _is_confirmed(comparison):
+            self.damage.acquit(digest.findings, equals_majority=comparison.is_in_majority)
+        self._update_disagreement(comparison, difference)
 
-    def _is_wrong(self, found: Comparison) -> bool:
-        """Return whether a majority has another state, or this node is a copy that no voter confirms."""
-        if found.has_majority and not found.is_in_majority:
+    def _is_wrong(self, comparison: Comparison) -> bool:
+        """Return whether this node's state counts as wrong.
+
+        It does if a majority has another state. A copied directory is suspect from the start, so one differing
+        voter is enough against it, unless another voter confirms it or may still do so.
+        """
+        if comparison.has_majority and not comparison.is_in_majority:
             return True
-        may_be_confirmed = found.equal or (found.missing and self.damage.may_blame)
-        return self.damage.note.is_copy and bool(found.differing) and not may_be_confirmed
+        may_be_confirmed = comparison.equal or (comparison.missing and self.damage.may_blame)
+        return self.damage.note.is_copy and bool(comparison.differing) and not may_be_confirmed
 
-    def _update_disagreement(self, found: Comparison, difference: str) -> None:
+    def _update_disagreement(self, comparison: Comparison, difference: str) -> None:
         """Raise the alarm if a difference is not settled by blaming one side, and end it once a majority agrees."""
         if self.damage.may_blame:
-            is_settled = found.has_majority
+            is_settled = comparison.has_majority
             why = ", and no majority agrees, so it is not known which state is right"
         else:
-            is_settled = found.is_in_majority
+            is_settled = comparison.is_in_majority
             why = f"; {ENCODING_CAUSE}"
-        if found.differing and not is_settled:
+        if comparison.differing and not is_settled:
             self._disagree(difference + why)
-        elif found.has_majority:
+        elif comparison.has_majority:
             self._disagreement = ""
 
     def _disagree(self, finding: str) -> None:
@@ -422,9 +450,9 @@ class Scrub:
             return None
 
 
-def _is_confirmed(found: Comparison) -> bool:
+def _is_confirmed(comparison: Comparison) -> bool:
     """Return whether another voter has this node's state, or there is none to compare it with."""
-    return found.is_in_majority or bool(found.equal) or not (found.differing or found.missing)
+    return comparison.is_in_majority or bool(comparison.equal) or not (comparison.differing or comparison.missing)
 
 
 async def _until_over(digest: Digest) -> None:
@@ -432,6 +460,7 @@ async def _until_over(digest: Digest) -> None:
     the digest.
     """
     value = asyncio.wrap_future(digest.value)
+    # Retrieve the exception, or asyncio would log it. The callers read it from the digest.
     value.add_done_callback(lambda done: done.cancelled() or done.exception())
     await asyncio.wait((value,))
 

@@ -27,6 +27,7 @@ logger = logging.getLogger("raft_engine.node")
 
 _INVALID: Final = "settings_invalid"
 _OF_PROCESS: Final = ("cluster", "node_id", "data_dir", "listen_management")
+"""The settings that change only with a restart of the process."""
 
 
 class SettingsFile:
@@ -54,30 +55,30 @@ class SettingsFile:
         sections can be used now. This works even if other settings need a restart of the process.
         """
         async with self._reading:
-            found = await self._load()
-            if found is None:
+            in_file = await self._load()
+            if in_file is None:
                 return present
-            self._usable(found, self._kept)
-        names = ", ".join(token.name for token in found.security.tokens) or "none"
+            self._accept(in_file, self._kept)  # only updates the alarm; the two sections are used in any case
+        names = ", ".join(token.name for token in in_file.security.tokens) or "none"
         logger.info("[security] in %s was read again; tokens: %s", self._path, names)
         return msgspec.structs.replace(
-            present, security=found.security, tls=found.tls, tokens_file=found.tokens_file, alarms=found.alarms
+            present, security=in_file.security, tls=in_file.tls, tokens_file=in_file.tokens_file, alarms=in_file.alarms
         )
 
     async def take_up(self, present: NodeConfig) -> NodeConfig:
         """Return the settings in the file, or the present settings if the file cannot be used now."""
         async with self._reading:
-            found = await self._read(present)
-        if found is None:
+            in_file = await self._read(present)
+        if in_file is None:
             return present
-        if found != present:
+        if in_file != present:
             logger.info("the engine now uses the changed settings in %s", self._path)
-        return found
+        return in_file
 
     async def _read(self, present: NodeConfig | None) -> NodeConfig | None:
         """Return the settings, or None if they cannot be used. An alarm then says why."""
-        found = await self._load()
-        return None if found is None else self._usable(found, present)
+        in_file = await self._load()
+        return None if in_file is None else self._accept(in_file, present)
 
     async def _load(self) -> NodeConfig | None:
         """Return the settings, or None if the file is invalid. An alarm then says why."""
@@ -88,20 +89,20 @@ class SettingsFile:
             self._warn(Alarm(_INVALID, detail, command_line("raft-engine check-config --config", self._path)))
             return None
 
-    def _usable(self, found: NodeConfig, present: NodeConfig | None) -> NodeConfig | None:
-        """Return `found`, or None if those settings need a restart of the process. An alarm then
-        says so.
+    def _accept(self, in_file: NodeConfig, present: NodeConfig | None) -> NodeConfig | None:
+        """Clear the alarm and return `in_file`. If going from `present` to those settings needs a restart of
+        the process, raise an alarm instead, and return None.
         """
-        fixed = [name for name in _OF_PROCESS if present is not None and getattr(found, name) != getattr(present, name)]
-        if present is not None and fixed:
+        changed = [name for name in _OF_PROCESS if present is not None and getattr(in_file, name) != getattr(present, name)]
+        if present is not None and changed:
             self._kept = present
-            names = " and ".join(name.replace("listen_", "listen.") for name in fixed)
+            names = " and ".join(name.replace("listen_", "listen.") for name in changed)
             detail = f"{names} in {self._path} changed, which requires a restart of the process; the engine keeps all earlier settings"
             self._warn(Alarm("settings_need_process", detail, "restart the process, or revert the change", present.node_id))
             return None
         self._kept = None
         self.alarms = ()
-        return found
+        return in_file
 
     def _warn(self, alarm: Alarm) -> None:
         if alarm not in self.alarms:

@@ -52,7 +52,7 @@ class TokenFile:
             self._warn(str(error), config)
             return
         self.alarms = ()
-        if self._config() is not config:
+        if self._config() is not config:  # the settings were replaced during the read; the next check reads again
             return
         alarms = (*(alarm for alarm in config.alarms if alarm.code != TOKENS_EXPOSED), *exposed)
         if tokens != config.security.tokens or set(alarms) != set(config.alarms):

@@ -1,6 +1,7 @@
-"""Compares the clients of two tokens files. A file that merely lacks a client has decided nothing about it.
+"""Compares the clients of two tokens files.
 
-Copies of a cluster's directory diverge: a line may be missing because a colleague has added it in another copy.
+Operators have their own copies of a cluster's directory, and a colleague may have added a client in another copy.
+So a client that is merely missing from a file does not count as revoked. Only a `# revoked:` line revokes it.
 """
 
 from __future__ import annotations
@@ -36,18 +37,21 @@ def revoked_in(text: str) -> set[str]:
 def unknown_to(sent: str, present: str) -> list[TokenLine]:
     """Return the clients of the file `present` about which the file `sent` says nothing.
 
-    `sent` knows a credential if it has revoked it, or has its line: with any role, and also as a comment. It also
-    knows a line for all certificates of an owner if it brings a line for one of them, because `cert client` writes
-    that line in place of the other.
+    `sent` says something about a client in three cases:
+
+    - It records the client as revoked.
+    - It has a line for the same token or certificate, with any role, even if that line is commented out.
+    - The client's line admits all certificates of an owner, and `sent` has a new line for one certificate of that
+      owner. `cert client` writes such a line to replace the general one.
     """
     before = clients_in(present)
     revoked = revoked_in(sent)
     uncommented = re.sub(rf"^[ \t]*(?:{REVOKED}|#+)", "", sent, flags=re.MULTILINE)
     mentioned = clients_in(uncommented)
-    known = {one.host or one.digest for one in mentioned}
-    known |= {owner_of(one.host) for one in mentioned if one.host and one not in before}
+    covered = {one.host or one.digest for one in mentioned}
+    covered |= {owner_of(one.host) for one in mentioned if one.host and one not in before}
     still_admitted = [one for one in before if one.id not in revoked]
-    return [one for one in still_admitted if (one.host or one.digest) not in known]
+    return [one for one in still_admitted if (one.host or one.digest) not in covered]
 
 
 def with_clients(text: str, clients: list[TokenLine]) -> str:

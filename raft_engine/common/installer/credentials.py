@@ -1,10 +1,11 @@
 """Installs a node's certificates and tokens, and notices a credential that returns after it was removed.
 
-The machine remembers every credential that it has had. One that it has had, has no longer, and is sent again
-comes from an older copy of the files. No clock and no counter in those files is needed.
+The machine remembers every credential that it has ever had. If it is sent a credential that it once had and has
+since removed, the sender must have an older copy of the files. This test needs no clock and no counter in the files.
 
-Of the time before its installation, a machine learns from the comments in the tokens file. Versions before 0.5 wrote
-none for a revoked token, so a line from their time that the machine lacks may have been revoked.
+The machine learns of revocations from before its installation through the `# revoked:` comments in the tokens
+file. Versions before 0.5 wrote no such comment for a token. So if a line dates from those versions and the machine
+lacks it, the token may have been revoked, and is reported too.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ def file_names(node: int) -> dict[str, str]:
 
 
 def intended(request: Request, settings: Settings) -> dict[str, str]:
-    """Return the text that was sent for each such setting, or else that of its file."""
+    """Return the intended content of each credential file, by the setting that names the file.
+
+    That is the content in the request, or the present content if the request lacks the file.
+    """
     names = {setting: name for setting, name in file_names(request.node).items() if setting in settings}
     for setting in names:
         if re.search("\n|-----BEGIN|sha256:", str(settings[setting])):  # a plan would print it as a path
@@ -59,15 +63,19 @@ def _revocations_in(text: str) -> set[str]:
 
 
 def put_credentials(
-    request: Request, in_use: Settings, seen: Collection[str], changes: Changes
+    request: Request, in_use: Settings, remembered: Collection[str], changes: Changes
 ) -> tuple[list[str], list[str]]:
-    """Add the changes of the files that the intended settings name. `in_use` has the machine's present settings.
+    """Add the changes of the credential files, and report each credential that would return after its removal.
+
+    Args:
+        in_use: The machine's present settings.
+        remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
 
     Returns:
         The credentials that the machine has ever had, before and after these changes.
     """
     report = changes.report
-    before = set(seen)
+    ever_had = set(remembered)
     added = set[str]()
     for setting, sent in intended(request, report.settings).items():
         path = ETC / str(report.settings[setting])
@@ -83,11 +91,14 @@ def put_credentials(
         if text_of(path) != text and not _may_replace(path):
             report.problems.append(f"{setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself")
             continue
-        before |= old | _revocations_in(present)
+        ever_had |= old | _revocations_in(present)
         added |= _revocations_in(text) | new
-        returning = (new - old) & before if old else set()  # a lost file has revoked nothing
+        # If the present file is empty or lost, the credentials that it lacks were not removed on purpose.
+        returning = (new - old) & ever_had if old else set()
         if setting == "security.tokens":
-            revocations = {*filter(ID.fullmatch, before)} - {one.id for one in clients_in(present)}
+            # Credentials are remembered by descriptive names. A bare id can only come from a revocation.
+            revoked_ids = {one for one in ever_had if ID.fullmatch(one)}
+            revocations = revoked_ids - {one.id for one in clients_in(present)}
             report.revocations = sorted(revocations)
             report.clients = [*map(str, clients_in(text))]
             returning |= _revoked_clients(text, present, revocations)
@@ -96,8 +107,9 @@ def put_credentials(
             if latest not in new:
                 returning.add(f"list of CAs without the newer {latest}")
         report.revoked += sorted(returning)
-        report.changes_credentials |= changes.put(path, text, _difference(old, new))
-    return sorted(before), sorted(before | added)
+        if changes.put(path, text, _difference(old, new)):
+            report.changes_credentials = True
+    return sorted(ever_had), sorted(ever_had | added)
 
 
 def _difference(old: set[str], new: set[str]) -> str:
@@ -107,7 +119,10 @@ def _difference(old: set[str], new: set[str]) -> str:
 
 
 def _tokens_file(sent: str, present: str) -> str:
-    """Return the intended tokens file. Reconciled copies have their lines in different orders, which is no change."""
+    """Return the intended tokens file: the one that was sent, plus the present clients that it does not mention.
+
+    Copies of a directory may list the same lines in different orders. The present file then stays as it is.
+    """
     text = with_clients(sent, unknown_to(sent, present))
     ids = [one.id for one in clients_in(text)]
     order_matters = len(set(ids)) < len(ids)  # a credential has lines with different roles
@@ -116,7 +131,10 @@ def _tokens_file(sent: str, present: str) -> str:
 
 
 def _may_replace(path: Path) -> bool:
-    """The service can edit its settings, and must not make root replace a file of its choice."""
+    """Return whether the file is in /etc/raft, or belongs to the service's user or group.
+
+    The service can edit its own node.toml. Without this check, it could make root overwrite any file by naming it there.
+    """
     if path.parent.resolve().is_relative_to(ETC.resolve()):
         return True
     return path.exists() and SERVICE_USER in {path.owner(), path.group()}
@@ -130,12 +148,15 @@ def _revoked_clients(text: str, present: str, revocations: set[str]) -> set[str]
     ids = revocations | (revoked_in(text) - revoked_in(present))
     names = credentials_in("\n".join(str(one) for one in clients_in(text) if one.id in ids))
     if old := credentials_in(present):
-        names |= credentials_in(text.partition(NEW_BELOW)[0]) - old
+        from_before_0_5 = credentials_in(text.partition(NEW_BELOW)[0])
+        names |= from_before_0_5 - old
     return names
 
 
 def _latest_authority(text: str) -> str:
-    """Return the name of the youngest CA in a file. Only a copy that has this CA can have dropped the others.
+    """Return the name of the youngest CA in a file.
+
+    A sender that drops CAs and keeps this one has finished a rotation. A sender that lacks this one is outdated.
 
     Of two CAs of the same age, the first one counts, because raftctl lists a new CA first.
     """

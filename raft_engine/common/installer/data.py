@@ -74,7 +74,11 @@ def _is_same(one: Path, other: Path) -> bool:
 
 
 def is_copy(directory: Path, *, of: Path) -> bool:
-    """Return whether a directory has just a stopped node's data. The identity changes with each start and clean stop."""
+    """Return whether `directory` is an up-to-date copy of the data directory `of`, whose node is stopped.
+
+    The identity file changes with each start and each clean stop. So it is enough to compare that file, and the sizes
+    of the other files.
+    """
 
     def sizes(root: Path) -> set[tuple[Path, int]]:
         files = [file for pattern in ("hard_state", "log/*", "snapshots/*", "sm/**/*") for file in root.glob(pattern)]
@@ -101,7 +105,7 @@ def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> N
 
 
 def _check_own(request: Request, target: Path) -> None:
-    """Refuse a directory whose files must not be given to the service."""
+    """Refuse a directory that holds other files than a node's, because the service will become the owner of all of them."""
     if _has_data(request, target) or (target / "lock").exists():
         return
     if _names_in(target):
@@ -152,25 +156,26 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
     home = ROOT / os.path.expanduser(f"~{os.environ.get('SUDO_USER', '')}").lstrip("/")  # noqa: PTH111 (never raises)
     source = Path(request.directory or home / name, "data").resolve()
     changes.report.has_data = _has_data(request, target)
-    found = None
+    data_elsewhere = None
     if not changes.report.has_data:
-        elsewhere = (source, *ROOT.glob(f"home/*/{name}/data"))
-        found = next((place for place in elsewhere if _has_data(request, place)), None)
-    may_move = found == source and is_new and not _names_in(target) - {_INCOMING}
-    if found and not may_move:
+        places = (source, *ROOT.glob(f"home/*/{name}/data"))
+        data_elsewhere = next((place for place in places if _has_data(request, place)), None)
+    # Only the caller's own data is moved, and only into the empty directory of a new service.
+    may_move = data_elsewhere == source and is_new and _names_in(target) <= {_INCOMING}
+    if data_elsewhere and not may_move:
         raise InstallError(
-            f"the node's data is in {found}; to use it, disable and stop the service, empty {target}, "
-            f"and install as the owner of {found.parent}; to give it up, rename it"
+            f"the node's data is in {data_elsewhere}; to use it, disable and stop the service, empty {target}, "
+            f"and install as the owner of {data_elsewhere.parent}; to give it up, rename it"
         )
     if not is_new:
         return
-    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*")) if found else 0
+    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*")) if data_elsewhere else 0
     require_space(target, _SPACE_BYTES + moved_bytes)
-    if found:
+    if data_elsewhere:
         _lock(source, cleanup)
-    if found or (target / _INCOMING).exists():
+    if data_elsewhere or (target / _INCOMING).exists():  # the latter is left by a move that was killed
         changes.report.has_data = True
-        changes.add(f"move the data from {source} to {target}", partial(_move, found, target))
+        changes.add(f"move the data from {source} to {target}", partial(_move, data_elsewhere, target))
     else:
         _check_own(request, target)
     put_access(target, changes)
@@ -187,7 +192,9 @@ def _lock(source: Path, cleanup: ExitStack) -> None:
 def _move(source: Path | None, target: Path) -> None:
     """Move data into a directory that may be the root of a volume. After a crash, a second call finishes the move.
 
-    The source keeps its name until all data is in the target. If it had to be copied, it stays as `data.moved`.
+    The data first goes to `.incoming` inside the target, and from there into the target itself. The source keeps its
+    name until `.incoming` is complete. So while the source exists, the move starts over; once it is gone, `source` is
+    None, and only the second step is left. A source on another file system is copied, and stays as `data.moved`.
     """
     incoming = target / _INCOMING
     target.mkdir(0o700, parents=True, exist_ok=True)

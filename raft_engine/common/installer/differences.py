@@ -17,10 +17,12 @@ class Difference:
     """One value that an installation replaces.
 
     Attributes:
-        old: The value without secrets. None is a setting's default, or software that is missing. So it is in `new`.
+        old: The present value, without secrets. None means that the setting has its default, or that no software
+            is installed.
+        new: The intended value, in the same form.
         is_pending: Whether the old value was installed, but still waits for the node's restart.
-        is_foreign: Whether the old value came from another copy of the cluster's directory, or from an unknown
-            one, after the sender's copy was last applied.
+        is_foreign: Whether the sender's copy of the cluster's directory has never applied the old value. The value
+            then came from a colleague's copy, or its origin is unknown.
         applied_by: The user, computer and directory that a foreign value came from, if they are known.
         applied_at: The time of that installation, in ISO 8601.
     """

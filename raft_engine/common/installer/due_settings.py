@@ -33,7 +33,9 @@ def plan_settings(
     """Add the change of node.toml that is due. Return the settings and the record that the machine then has."""
     report = changes.report
     sent = _choose_settings(request, present, record, software, report)
-    if not sent or (present and not borrow_packages(software.built)):
+    if not sent:
+        return present, record
+    if present and not borrow_packages(software.built):  # without tomlkit, an existing file cannot be edited
         return present, record
     written = _put_settings(request, present, service, changes)
     if present:
@@ -61,14 +63,15 @@ def _choose_settings(
         return why_invalid(settings, intended(request, settings), software.built) if software.starts else ""
 
     text = text_of(SETTINGS_FILE)
+    # A request without a node.toml repeats the settings that the machine was sent last.
     sent = parse_settings(request.files.get("node.toml", "")) or record.pending or record.sent or present
     if not (text or "node.toml" in request.files):
         raise InstallError(f"neither the machine nor {request.cluster}-{request.node}/ has a node.toml; use a new node id")
     report.settings = settings = merged(present, sent, record.sent)
     why = "it is not TOML" if text and not present else why_refused(settings)
     if why:
-        if own := why_refused(sent):
-            raise InstallError(f"the node would not start with these files ({own}); correct them")
+        if why_sent_refused := why_refused(sent):
+            raise InstallError(f"the node would not start with these files ({why_sent_refused}); correct them")
         report.settings = sent | settings
         report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why}); correct that file")
         return None
@@ -110,8 +113,9 @@ def _put_settings(request: Request, present: Settings, service: Service, changes
 def _without_restart(request: Request, present: Settings, settings: Settings) -> Settings:
     """Return the present settings with the new [tls] and [security].
 
-    These sections wait too if they are valid only with the other new settings, or with the new software, or if the
-    present software cannot check them. A refused certificate never waits.
+    A running node reloads these two sections. But if the present software does not accept them beside the present
+    settings, or cannot check them, they wait for the restart too. Only `tls.refuse` is then installed, so that a
+    refused certificate is locked out at once.
     """
     reloaded = {name: settings.get(name) for name in differing(present, settings) if name.startswith(RELOADED)}
     mixed = overlaid(present, reloaded)
@@ -122,6 +126,10 @@ def _without_restart(request: Request, present: Settings, settings: Settings) ->
 
 
 def _with_sent(record: Record, sent: Settings, written: Settings, intended_settings: Settings) -> Record:
-    """Return the record with these settings as sent. One that waits keeps its value, so that it is not taken for an edit."""
+    """Return the record that remembers these settings as the latest that were sent.
+
+    A difference between node.toml and `Record.sent` counts as an edit on the machine. So a setting that waits for
+    the restart keeps its old value in `Record.sent`, and its new value goes to `Record.pending`.
+    """
     waiting = {name: written.get(name) for name in differing(written, intended_settings)}
     return replace(record, sent=overlaid(sent, waiting), pending=sent if waiting else {})

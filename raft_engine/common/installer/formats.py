@@ -14,8 +14,9 @@ from raft_engine.common.service_layout import SERVICE_USER
 def why_unreadable(environment: Path, data: Path) -> str:
     """Return why the version in `environment` must not get this data, or "". The node may be running.
 
-    Released versions report a database of a later format as damaged. So every problem counts, unless the present
-    version finds one in the same part of the data: that is damage, and no reason to keep the present version.
+    Released versions report a database of a later format as damaged, so any problem may be one of the format. The
+    present version therefore inspects the data too. If it finds a problem in the same part, that part is really
+    damaged, which is no reason to refuse the earlier version.
     """
     version = f"version {version_in(environment)}"
     problems = _problems(environment, data)

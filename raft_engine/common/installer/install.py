@@ -85,7 +85,10 @@ def install(request: Request) -> Report:
 
 
 def _check_approved(request: Request, report: Report) -> None:
-    """Refuse to overwrite what the operator has not seen. A repeated request replaces less, and so it passes."""
+    """Refuse to overwrite anything that the confirmed plan did not list.
+
+    Overwriting less than the plan listed is allowed, so a request that was partly carried out can be repeated.
+    """
     if request.approved is None:
         return
     unseen = [one for one in report.replaces if one not in request.approved]
@@ -105,25 +108,30 @@ def _current_record(request: Request, service: Service) -> Record:
     """Return the record of this node, with what has happened since it was written."""
     record = load_record()
     present = present_settings()
-    if known := record.sent | present:
-        check_node(request, known.get("cluster"), known.get("node_id"), SETTINGS_FILE)
+    if installed := record.sent | present:
+        check_node(request, installed.get("cluster"), installed.get("node_id"), SETTINGS_FILE)
+    # The values that a killed installation has already written count as sent, and not as edits on the machine.
     written = {name: value for name, value in record.writing.items() if present.get(name) == value}
     sent = overlaid(record.sent, written) if record.sent and present else record.sent
     record = replace(record, sent=sent, writing={})
-    is_back = request.is_up and service.is_running and service.invocation != record.outdated
-    return replace(record, previous=None) if is_back or not request.keeps_previous else record
+    # Once the node works after a restart with the latest change, there is nothing left to roll back.
+    works_after_restart = request.is_up and service.is_running and service.invocation != record.outdated
+    if works_after_restart or not request.keeps_previous:
+        return replace(record, previous=None)
+    return record
 
 
 def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack) -> Changes:
+    """Return the report and the ordered changes for a request. Only new software is built already."""
     changes = Changes()
     report = changes.report
     present = present_settings()
     software = prepare(request, changes, cleanup)
     _put_user(changes)
-    first_write = len(changes.actions)
+    first_write = len(changes.actions)  # the record belongs to the service's user, so it cannot be written earlier
 
     written, after = plan_settings(request, record, service, software, present, changes)
-    seen_before, seen_after = put_credentials(request, present, record.credentials, changes)
+    credentials_before, credentials_after = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.revoked]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
@@ -133,19 +141,22 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     report.starts = may_run and service.is_to_start(request)
     is_upgrade = current_environment() != software.wanted.resolve()
     switches = _put_software(request, record, software, changes, is_upgrade=is_upgrade)
-    edited = [name for name in differing(present, written) if not name.startswith(RELOADED)]
-    if edited or (switches and is_upgrade):
-        previous = previous_of(record, present, edited) if request.keeps_previous and present else None
+
+    # If the running node becomes outdated, remember that, and what a rollback would put back.
+    needing_restart = [name for name in differing(present, written) if not name.startswith(RELOADED)]
+    if needing_restart or (switches and is_upgrade):
+        previous = previous_of(record, present, needing_restart) if request.keeps_previous and present else None
         after = replace(after, outdated=service.invocation, previous=previous)
     is_outdated = is_upgrade or bool(report.at_restart) or after.outdated == service.invocation
     report.needs_restart = service.is_running and is_outdated
 
-    after = replace(after, credentials=seen_after, is_complete=True)
+    after = replace(after, credentials=credentials_after, is_complete=True)
     writing = {name: written.get(name) for name in differing(present, written)}
     meanwhile = replace(
-        after, sent=record.sent, pending=record.pending, writing=writing, credentials=seen_before, is_complete=False
+        after, sent=record.sent, pending=record.pending, writing=writing, credentials=credentials_before, is_complete=False
     )
     _put_record(meanwhile, after, service, changes, first_write)
+
     if report.starts:
         changes.add(f"start {SERVICE_UNIT}", partial(_start, request, after))
     if may_run and not service.is_enabled:
@@ -173,7 +184,12 @@ def _put_software(request: Request, record: Record, software: Software, changes:
 
 
 def _put_record(meanwhile: Record, after: Record, service: Service, changes: Changes, first_write: int) -> None:
-    """Enclose the changes between two records, and tell systemd and the node of them."""
+    """Add the writes of the record before and after the changes, and the reloads of systemd and the node.
+
+    `meanwhile` is saved before the action at position `first_write`, so the next installation can tell that this one
+    was killed, and which values it was writing. `after` is saved last, when the node has been told of the changes.
+    If nothing changes except the origins of the settings, the record is saved without a reload or a line in the report.
+    """
     stored = load_record()
     changes.report.is_copy_behind = after.origins != stored.origins
     if changes.actions or replace(after, origins=stored.origins) != stored:
@@ -187,12 +203,17 @@ def _put_record(meanwhile: Record, after: Record, service: Service, changes: Cha
 
 
 def _report_version(request: Request, software: Software, report: Report, *, switches: bool) -> None:
-    """Enter the change of the software. Refuse an earlier version that cannot read the data, in the plan and at the switch."""
+    """Add the change of the version to the report.
+
+    Raises:
+        InstallError: The new version may be an earlier one, and cannot read the node's data. This is checked in a
+            dry run, and again when the software is switched.
+    """
     present = current_environment()
     difference = of_version(version_in(present), report.version)
     may_be_earlier = difference.is_downgrade or (present is not None and difference.old is None)
-    is_due = may_be_earlier and report.has_data and (switches or request.dry_run)
-    if is_due and (why := why_unreadable(software.built, directory_of(report.settings))):
+    must_check_data = may_be_earlier and report.has_data and (switches or request.dry_run)
+    if must_check_data and (why := why_unreadable(software.built, directory_of(report.settings))):
         raise InstallError(f"{why}; install a version that reads this format, or restore a backup on empty nodes")
     report.differences.append(difference)
     if present:

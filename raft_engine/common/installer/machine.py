@@ -27,7 +27,9 @@ class InstallError(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """What a machine should have.
+    """What a machine should have. The fields are sent between versions, so their names must not change.
+
+    A request installs the node, unless `rolls_back` or `disables` selects another action.
 
     Attributes:
         files: The texts of the node's files, by their names in its directory. A file that is absent stays as it is.
@@ -35,21 +37,22 @@ class Request:
         environment: The software's Python environment, relative to /opt. If it is empty, the software stays.
         wheels: The files from which to build that environment, in Base64. A single wheel needs a package index.
         sender: The user, computer and directory that the files come from.
-        copy: The id of that copy of the cluster's directory.
+        copy: The id of the sender's copy of the cluster's directory. Each operator may have a copy of their own.
         approved: The `Report.replaces` of a confirmed plan. Nothing is changed if anything else would be replaced.
-        timers: Whether to enable or disable a timer. A timer that is absent stays as it is.
-        endpoints: The URLs for the timers' contexts.
-        switches: Whether a running node uses the environment and all settings from its next start. Otherwise it
-            gets only what needs no restart.
+        timers: For each timer by name, True to enable it or False to disable it. One that is absent stays as it is.
+        endpoints: The URLs at which the timers' raftctl reaches the cluster.
+        switches: Whether to install also the software and the settings that take effect only at a restart. Otherwise
+            a running node gets only the changes that it can reload.
         starts: Whether to start a stopped service. A new service is always started.
         is_member: False if the cluster is known to lack this node. It is then started only if it has no data.
-        allows_revoked: Whether credentials may return after they were removed.
-        keeps_previous: Whether to remember the node's software and settings, until it is back with the new ones.
-        is_up: Whether the node takes part in its cluster. If it was started since the last change, it is back.
-        is_tried: Whether the plan has found that the present software starts, which saves trying it again.
-        rolls_back: Whether to put back what is remembered, instead of installing anything.
+        allows_revoked: Whether to install credentials even if the machine has removed them before.
+        keeps_previous: Whether to remember the present software and settings, so that a rollback can restore them.
+        is_up: Whether the sender sees the node take part in its cluster. If the node was also restarted since the last
+            change, that change has succeeded, and the previous software and settings are forgotten.
+        is_tried: Whether the plan has already found that the present software starts, so that it is not tried again.
+        rolls_back: Whether to restore the remembered software and settings, instead of installing anything.
         disables: Whether to disable the units of a removed node, instead of installing anything.
-        cluster_ids: The ids that the data of that node may have.
+        cluster_ids: Used with `disables`: data with any other cluster id belongs to another node, which is left alone.
     """
 
     cluster: str
@@ -78,25 +81,33 @@ class Request:
 
 @dataclass(kw_only=True)
 class Report:
-    """What an installation has changed or would change. Only `clients` and `timers` must not be printed.
+    """What an installation has changed, or would change in a dry run.
+
+    The fields are sent between versions, so their names must not change. `clients` and `timers` hold the hashes of
+    tokens, so never print them.
 
     Attributes:
-        at_restart: The changes that wait for the node's restart.
+        changes: A phrase for each change that is made now.
+        at_restart: A phrase for each change that waits for the node's restart.
         differences: The settings and the version that change, now or at that restart.
         replaces: A phrase for each setting, environment and revocation that would be overwritten.
-        is_copy_behind: Whether the machine has yet to record that the sender's copy has its settings.
+        is_copy_behind: Whether `Record.origins` needs an update. That is the case when the sender's copy of the
+            cluster's directory applies a value for the first time, even one that the machine already has.
         is_broken: Whether the machine's present software does not start.
         kept: The edits on the machine that stay in place of what was sent.
         problems: What could not be installed, although the rest was.
-        revoked: The credentials that would return after they were removed.
-        revocations: The ids of all clients whose revocation the machine had recorded before.
+        revoked: The names of the credentials that the machine has removed before, and that this request would bring back.
+        revocations: The ids of all clients that the machine knows as revoked, whatever this request contains.
         clients: The lines of the intended tokens file, with those that stay although they were not sent.
-        failure: The error that the node has logged since the change that is rolled back.
+        failure: In the dry run of a rollback, the last error that the node has logged since the change.
         version: The version of the intended software.
         settings: The intended settings, by their full names.
-        timers: The hash of the token of each timer that is enabled when the call returns.
+        timers: For each timer that is enabled when the call returns, the hash of its token.
         backup_drop_ins: The names of the files with which the operator has extended the backup unit.
         has_data: Whether the node has been part of a cluster.
+        changes_credentials: Whether a certificate, the tokens, [tls] or [security] change.
+        starts: Whether the installation starts the service.
+        needs_restart: Whether the node is running with other software or settings than the intended ones.
     """
 
     changes: list[str] = field(default_factory=list)

@@ -1,7 +1,8 @@
 """Remembers which copy of a cluster's directory each setting came from, to tell a colleague's value from one's own.
 
-The machine remembers this, and not the directory. So an installation changes no file under version control, and a
-copy or a checkout cannot inherit the claim that it has seen a value. No clock takes part in the decision.
+The origins are stored on the machine, and not in the directory, for two reasons. An installation then changes no file
+that is under version control. And a new copy or checkout of the directory does not inherit the original's history, so
+it cannot seem to have applied a value that it never had. No clock takes part in the decision.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ def replaced_settings(request: Request, record: Record, present: Settings, inten
             return plain
         return replace(plain, is_foreign=True, applied_by=origin.by, applied_at=origin.at)
 
-    found = [difference(name, present.get(name)) for name in differing(present, intended)]
+    in_file = [difference(name, present.get(name)) for name in differing(present, intended)]
     waiting = {name: record.pending.get(name) for name in differing(record.pending or record.sent, record.sent)}
     withdrawn = [difference(name, value) for name, value in waiting.items() if value != intended.get(name)]
-    return found + [replace(one, is_pending=True) for one in withdrawn]
+    return in_file + [replace(one, is_pending=True) for one in withdrawn]
 
 
 def origins_after(request: Request, record: Record, present: Settings, sent: Settings) -> dict[str, list[Origin]]:
@@ -50,8 +51,8 @@ def origins_after(request: Request, record: Record, present: Settings, sent: Set
             origin = Origin(value, by=request.sender, at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()))
         if request.copy not in origin.copies:
             others = [one for one in origins.get(name, []) if one.value != value]
-            seen = replace(origin, copies=[*origin.copies, request.copy][-_COPIES_MAX:])
-            origins[name] = [*others, seen][-_VALUES_MAX:]
+            with_this_copy = replace(origin, copies=[*origin.copies, request.copy][-_COPIES_MAX:])
+            origins[name] = [*others, with_this_copy][-_VALUES_MAX:]
     return origins
 
 

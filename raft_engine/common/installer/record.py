@@ -17,12 +17,13 @@ RECORD_FILE: Final = ETC / "installed.json"
 
 @dataclass(frozen=True)
 class Previous:
-    """What a node had before a change with which it has not come back yet.
+    """The software and settings that a rollback restores. They are kept until the node works after a restart.
 
     Attributes:
         settings: The earlier value of each changed setting that needs a restart, or None if it was not set.
         environment: The path of the earlier software.
-        boot_count: The number of starts in the node's data. It rises when a version opens the data.
+        boot_count: How often the node's data had been opened before the change. If the count is still the same, the
+            new software cannot have converted the data.
         outdated: The earlier value of `Record.outdated`.
         changed_at: The machine's time of the latest change. The node's log is read from there.
     """
@@ -36,10 +37,12 @@ class Previous:
 
 @dataclass(frozen=True)
 class Origin:
-    """Where a value of a setting came from. None is the default value.
+    """Where a value of a setting came from.
 
     Attributes:
-        by: The sender of the request that brought the value, and `at` is its time. Version 0.5 recorded neither.
+        value: The value, or None for the setting's default.
+        by: The sender of the request that brought the value. Version 0.5 did not record it.
+        at: The time of that request. Version 0.5 did not record it.
         copies: The ids of the copies of the cluster's directory that were applied with this value since then.
     """
 
@@ -60,8 +63,9 @@ class Record:
         origins: The latest values of each setting, and where they came from.
         credentials: A name for every token and certificate that the machine has had, and the ids of the revoked
             ones, so that none returns unnoticed.
-        outdated: systemd's id of a start of the service after which its software or settings were changed.
-        is_complete: False from the first change until the node and systemd were told of the last one.
+        outdated: systemd's invocation id of the process that ran when the software or the settings were last changed.
+            While the service still has this id, the node needs a restart.
+        is_complete: Whether the last installation ran to its end, including the reloads of systemd and the node.
     """
 
     sent: Settings = field(default_factory=dict)
@@ -79,15 +83,15 @@ class Record:
 
 def load_record() -> Record:
     try:
-        values = _known(json.loads(text_of(RECORD_FILE)), Record)
+        values = _fields_of(json.loads(text_of(RECORD_FILE)), Record)
         if values.get("previous") is not None:
-            values["previous"] = Previous(**_known(values["previous"], Previous))
+            values["previous"] = Previous(**_fields_of(values["previous"], Previous))
         origins = dict(values.get("origins", {}))
-        values["origins"] = {name: [Origin(**_known(one, Origin)) for one in origins[name]] for name in origins}
+        values["origins"] = {name: [Origin(**_fields_of(one, Origin)) for one in origins[name]] for name in origins}
     except (ValueError, TypeError):
         return Record()
     return Record(**values)
 
 
-def _known(stored: dict[str, Any], kind: type[Record | Previous | Origin]) -> dict[str, Any]:
+def _fields_of(stored: dict[str, Any], kind: type[Record | Previous | Origin]) -> dict[str, Any]:
     return {one.name: stored[one.name] for one in fields(kind) if one.name in stored}

@@ -1,4 +1,4 @@
-"""Gives a node that has not come back its previous settings and software, as far as its data allows that.
+"""Restores the previous settings and software of a node that fails after a change, as far as its data allows that.
 
 Credentials, [tls] and [security] are never put back, because that could admit a client that was locked out.
 """
@@ -34,7 +34,8 @@ _RECENT_S: Final = 300.0
 def previous_of(record: Record, present: Settings, names: list[str]) -> Previous:
     """Return what to remember before the software and these settings change.
 
-    If the node has not come back from an earlier change either, what it had before that change counts.
+    If the node has not yet run with an earlier change either, a rollback must undo both. So the values from before
+    that earlier change are kept.
     """
     earlier = record.previous or Previous(
         environment=str(current_environment() or ""),
@@ -57,12 +58,13 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
         report.failure = last_error(previous.changed_at if previous else time.time() - _RECENT_S, record.outdated)
         return report
     if previous is None:
-        record.save()
+        record.save()  # the caller may have just dropped `previous` from the record
         return report
     is_untouched = service.is_running and service.invocation == record.outdated
     if not is_untouched:
         run("systemctl", "stop", SERVICE_UNIT)  # a node that systemd restarts could still convert its data
     values = _put_back(replace(request, files={}), previous, changes)
+    # Saved first, so that the restored values do not count as edits on the machine if this call is killed.
     replace(record, writing=values, is_complete=False).save()
     changes.make()
     run("systemctl", "daemon-reload")
@@ -110,6 +112,6 @@ def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:
     version = f"version {version_in(environment)}"
     if why := why_invalid(settings, intended(request, settings), environment):
         return f"{version} does not accept the settings ({why})"
-    if boot_count_in(data) == previous.boot_count:
+    if boot_count_in(data) == previous.boot_count:  # the new software has never opened the data
         return ""
     return why_unreadable(environment, data)

@@ -39,10 +39,10 @@ def present_settings() -> Settings:
 
 
 def _flat(table: Mapping[str, Any], prefix: str) -> Settings:
-    found: Settings = {}
+    settings: Settings = {}
     for key, value in table.items():
-        found |= _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else {prefix + key: value}
-    return found
+        settings |= _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else {prefix + key: value}
+    return settings
 
 
 def differing(one: Settings, other: Settings) -> list[str]:
@@ -62,7 +62,9 @@ def described(old: Settings, new: Settings) -> list[str]:
 def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
     """Return the settings that were sent, except those that were edited on the machine.
 
-    A machine that was set up by hand has no `last_sent`. It keeps all that it has, and gets only new tuning.
+    A setting counts as edited if its `present` value differs from `last_sent`. A machine that was set up by hand has
+    no `last_sent`. It keeps all its values, and gets only those `TUNING` settings that it does not set itself.
+    If both sides have a list in `tls.refuse`, the lists are joined, so that no refused certificate is admitted again.
     """
     base = last_sent or {name: value for name, value in sent.items() if not name.startswith(TUNING)}
     edits = {name: present.get(name) for name in differing(present, base)} if present else {}
@@ -102,6 +104,7 @@ def put_settings(present: Settings, settings: Settings, changes: Changes) -> Non
 def why_invalid(settings: Settings, credentials: Mapping[str, str], environment: Path) -> str:
     """Return why the version in `environment` would not start, or "". `credentials` has the text of each setting's file."""
     with tempfile.TemporaryDirectory(prefix="raft-", dir=ROOT / "run") as directory:
+        # In the trial directory, each credential is a file that is named after its setting.
         trial = settings | {name: name for name in credentials if name in settings} | {"data_dir": "data"}
         lines = [f"{name} = {json.dumps(value, default=str, ensure_ascii=False)}\n" for name, value in trial.items()]
         for name, text in {**credentials, "node.toml": "".join(lines)}.items():

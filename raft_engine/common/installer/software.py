@@ -25,7 +25,13 @@ _SPACE_BYTES: Final = 200_000_000
 
 
 class Software(NamedTuple):
-    """The intended environment, and where its files are now. One that does not start cannot check any settings."""
+    """The intended Python environment.
+
+    Attributes:
+        wanted: The path from which the service will run.
+        built: The path at which the environment exists now. It differs from `wanted` only in a dry run.
+        starts: Whether its program starts. If it does not, it cannot check any settings.
+    """
 
     wanted: Path
     built: Path
@@ -55,7 +61,10 @@ def why_broken(environment: Path) -> str:
 
 
 def borrow_packages(environment: Path) -> bool:
-    """Return whether tomlkit can be imported. It is pure Python, so that of another Python's environment serves too."""
+    """Add an environment's packages to the import path if tomlkit is missing. Return whether it can now be imported.
+
+    tomlkit is pure Python, so it works even if the environment belongs to another version of Python.
+    """
     if importlib.util.find_spec("tomlkit") is None:
         for packages in environment.glob("lib*/python*/*-packages"):
             site.addsitedir(str(packages))
@@ -85,7 +94,10 @@ def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
 
 
 def _places(request: Request) -> list[Path]:
-    """Return where the requested package may be. There are two places, because a node may still run from a broken one."""
+    """Return the two paths at which the requested package may be installed.
+
+    The second is for a rebuild of a broken environment, which must stay in place because a node may still run from it.
+    """
     return [OPT / request.environment, OPT / f"{request.environment}-rebuilt"]
 
 
@@ -113,6 +125,7 @@ def _new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     wanted = next(place for place in _places(request) if place.resolve() != current_environment())
     built = OPT / ".raft-trial" if request.dry_run else wanted
     with ExitStack() as unfinished:
+        # A trial is always removed in the end. A real environment is removed only if its build fails.
         remover = cleanup if request.dry_run else unfinished
         remover.callback(shutil.rmtree, built, ignore_errors=True)
         _build(built, request)
@@ -173,9 +186,10 @@ def require_space(path: Path, needed: int) -> None:
 
 
 def switch(wanted: Path, built: Path, changes: Changes, *, all_links: bool = False) -> None:
-    """Add the changes after which the service starts from this environment. The link that decides comes last.
+    """Add the changes after which the service starts from this environment.
 
-    With `all_links`, the other links are corrected even if that one is right, as after a switch that was killed.
+    The service runs the link `raft-engine`, so that link is changed last, and normally shows that a switch is complete.
+    With `all_links`, the other links are checked too, because a switch that was killed may have changed only those.
     """
     _put_units(wanted, built, changes)
     links = {}
@@ -191,10 +205,10 @@ def switch(wanted: Path, built: Path, changes: Changes, *, all_links: bool = Fal
 
 def _put_units(wanted: Path, built: Path, changes: Changes) -> None:
     """Add the changes of the units. A unit that no installed version has shipped was edited, and is kept."""
-    known = [built, *OPT.glob("raft*"), current_environment() or built]
+    environments = [built, *OPT.glob("raft*"), current_environment() or built]
     for unit in sorted((built / _SHIPPED_UNITS).iterdir()):
         installed = UNITS / unit.name
-        shipped = {text_of(place / _SHIPPED_UNITS / unit.name) for place in known}
+        shipped = {text_of(place / _SHIPPED_UNITS / unit.name) for place in environments}
         if text_of(installed) in {"", *shipped}:
             changes.put(installed, text_of(unit))
         else:

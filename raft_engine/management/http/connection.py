@@ -1,8 +1,10 @@
 """One client connection: chooses between the fast path and the parser, and enforces timeouts.
 
-Plain key-value requests and calls take the fast path, all others the parser and the router. On one
-connection both are used in turn, in the order of the requests. `admission` limits the number of
-connections.
+A request is *plain* if the fast path accepts it: a simple read or write of a key, or a call of a
+replicated class. All other requests go to the parser and the router. On one connection both are used
+in turn, in the order of the requests. Each plain request for a key has a `Slot` until its reply is sent.
+Data that must wait for earlier replies is *held*, and nothing more is read meanwhile. `admission`
+limits the number of connections.
 Source: RFC 9110 15.5.9, RFC 9112 9.
 """
 
@@ -117,6 +119,7 @@ class Connection(ParsingConnection):
 
     @property
     def is_silent(self) -> bool:
+        """Whether the client has never sent anything. `connection_made` gives both times the same value."""
         return self.begun == self.idle_from
 
     @property
@@ -138,7 +141,8 @@ class Connection(ParsingConnection):
             if not self.transport.is_closing():
                 self._held += data
         elif self._fast_path is None or self.is_parsing or (self.cycle is not None and not self.cycle.response_complete):
-            self._hold(self.parse(data))  # the parser's last request is not answered yet
+            # The parser keeps the connection until its last request is answered. What it leaves over is held.
+            self._hold(self.parse(data))
         else:
             if self._partial:
                 data = self._take_partial() + data
@@ -153,14 +157,14 @@ class Connection(ParsingConnection):
         slots = self._slots
         while at < end:
             request = fast_path.find(data, at, self.host, self.certificate) if len(slots) < self._slots_max else None
-            if request is MORE and self._bodies.takes(end - at):
+            if request is MORE and self._bodies.try_take(end - at):
                 self._partial = data[at:]
                 if not slots and self.begun == NEVER:
                     self.begun = self.loop.time()
                 return
             # The request gets no slot if it is not plain, is a call, or must wait for the previous reply.
             if not request or request is MORE or request.call or (slots and slots[-1].holds_up(request)):
-                if slots or not self._slots_max:
+                if slots or not self._slots_max:  # replies are outstanding, or the client is not reading
                     self._hold(data[at:])
                 elif request is not None and request.call:
                     self._begin_call(request.call)
@@ -219,7 +223,7 @@ class Connection(ParsingConnection):
             if reply:
                 slots.popleft()
                 self.socket.write(reply)
-            elif self._slots_max:
+            elif self._slots_max:  # an empty reply stands for a large value, which is read only if it can be sent
                 slots[0].resume()
             else:
                 return
@@ -353,6 +357,10 @@ async def sweep(connections: Iterable[object], loop: asyncio.AbstractEventLoop) 
 
 
 def _check_all(connections: Iterable[object], now: float) -> None:
-    """Check each connection. Inside `sweep`, the variable of this loop would keep a closed connection alive."""
+    """Check the timeouts of each connection.
+
+    This is a function of its own so that the loop variable ends with it. In `sweep`, the variable would keep a closed
+    connection alive.
+    """
     for connection in [cast("Connection", one) for one in connections]:
         connection.check_timeouts(now)

@@ -129,10 +129,15 @@ _CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
 class Head(msgspec.Struct, frozen=True, gc=False):
     """A parsed header block.
 
-    It holds the declared length of the body (or None), whether the block must be checked for each
-    request, whether the connection's certificate decides the access, the digest of the token (empty
-    if none is needed), the token's permissions, the intended cluster, and the headers as a handler
-    gets them.
+    Attributes:
+        content_length: The declared length of the body, or None.
+        needs_check: Whether the block has a token or names a cluster. `FastPath._checked` must then approve each
+            request, because the verdict depends on the client's address and on the node's present cluster id.
+        needs_certificate: Whether the connection's certificate decides the access, because the block has no token.
+        token: The digest of the token, or empty if there is none or the node needs none.
+        may_read: Whether the token's role includes `read`. `may_write` and `may_operate` are alike.
+        cluster: The cluster id in X-Raft-Cluster, or None.
+        fields: The headers as a handler gets them.
     """
 
     content_length: int | None
@@ -159,7 +164,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
 
 
 MORE: Final = Request(b"", None, b"", 0)
-"""The request is incomplete."""
+"""The result of `FastPath.find` for a request that is plain so far, but incomplete."""
 
 
 class FastPath:
@@ -173,11 +178,14 @@ class FastPath:
         self._has_store = context.node.has_store
         self._default_headers = default_headers
         self.security: Security | None = None
+        """The access rules under which `_heads` were parsed."""
         self._heads: dict[bytes, Head] = {}
+        self._requests = context.requests
+        # The cached result of `_head_of_ok`, the headers that it was built from, and when it expires.
         self._ok = b""
         self._ok_headers: HeaderList = []
         self._ok_until = 0.0
-        self._requests = context.requests
+        # The cached result of `_front_of_written`, and the values for which it is valid.
         self._written = b""
         self._written_at: LogId | None = None
         self._written_term = self._written_digits = 0
@@ -188,9 +196,9 @@ class FastPath:
         """Return the plain request at position `at`, `MORE` if it is incomplete, or None if it must
         go to the parser.
 
-        The first request with a given token from each address always goes to the parser. `client`
-        is the client's address. `certificate` is the connection's certificate, which counts only if
-        there is no token.
+        The first request with a given token from each address always goes to the parser, which limits
+        the guessing of tokens. `client` is the client's address. `certificate` is the connection's
+        certificate, which counts only if there is no token.
         """
         start = data[at : at + _TARGET_AT]
         is_put = start == _PUT
@@ -236,8 +244,8 @@ class FastPath:
 
     def _with_certificate(self, head: Head, certificate: Certificate) -> Head:
         """Return a header block without a token, with the permissions of the certificate."""
-        known = self.context.node.security.token_of_certificate(certificate)
-        role = Role.OPEN if known is None else known.role
+        token = self.context.node.security.token_of_certificate(certificate)
+        role = Role.OPEN if token is None else token.role
         return msgspec.structs.replace(
             head, may_read=role >= Role.READ, may_write=role >= Role.WRITE, may_operate=role >= Role.OPERATE
         )
@@ -270,8 +278,10 @@ class FastPath:
             return self.problem("PUT", problem)
 
     def _front_of_written(self, result: Applied, digits: int) -> bytes:
-        """Return the part of the reply before the index, for an index with `digits` digits. The
-        writes of a batch share this part.
+        """Return the reply to a write up to its log index, which has `digits` digits.
+
+        The body ends with that index twice, as `index` and as `revision`. All before it is the same for the
+        writes of a batch, and is cached.
         """
         applied = self.context.node.store.last_applied
         if applied is not self._written_at or result.term != self._written_term or digits != self._written_digits:
@@ -350,9 +360,14 @@ class FastPath:
 class Slot:
     """One request in progress, with its place in the order of replies.
 
-    `reply` is None until the request is answered, and `answered` is called then. An empty `reply`
-    stands for a large value, which `resume` reads. This class is not a msgspec struct, because
-    mypyc could not call a struct's methods directly.
+    This class is not a msgspec struct, because mypyc could not call a struct's methods directly.
+
+    Attributes:
+        reply: The bytes to send, or None until the request is answered. Empty bytes stand for a large value,
+            which `resume` reads when its turn has come.
+        answered: Called when `reply` was set.
+        is_next: Whether no earlier reply of the connection has to be sent before this one.
+        security: The access rules under which the request was admitted.
     """
 
     __slots__ = (
@@ -395,7 +410,8 @@ class Slot:
         Consecutive reads run concurrently, because their order does not matter (RFC 9112 9.3.2). So do
         consecutive writes if they go straight to the log, which keeps their order.
         """
-        return self.is_read != (following.value is None) or self.forwardable is not None
+        is_following_read = following.value is None
+        return self.is_read != is_following_read or self.forwardable is not None
 
     def begin(self, request: Request) -> None:
         """Pass the request to the engine. Any error becomes the reply."""
@@ -412,7 +428,7 @@ class Slot:
                         self.forwarding = asyncio.create_task(self._forward(forwarder, data))
                         return
                 ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
-                if ticket is None:
+                if ticket is None:  # the shortcut did not take the write, so it goes through all checks
                     check_can_apply(raft, context.node.store, data)
                     ticket = raft.submit_write(data, self.written)
                 self.ticket = ticket
@@ -520,6 +536,7 @@ def _lines(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 def _get(target: bytes, head: Head, body_at: int) -> Request | None:
+    """Return the read of the key in `target`, or None if it must go to the parser."""
     if head.content_length or not head.may_read:
         return None
     if target.isalnum() and len(target) <= KEY_BYTES_MAX:

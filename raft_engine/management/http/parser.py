@@ -50,7 +50,8 @@ _errors.parent = logging.getLogger("raft_engine.management.server")
 class StatusSource(Protocol):
     """The interface of the application for replies without a valid request."""
 
-    def standing(self) -> HeaderList: ...
+    def standing(self) -> HeaderList:
+        """Return the headers that every reply to an unknown client has."""
 
     def count_refused(self, status: int) -> None:
         """Count a reply to an invalid request."""
@@ -60,8 +61,8 @@ class ParsingConnection(HttpToolsProtocol):
     """One client connection.
 
     Attributes:
-        begun: The time since which the server has waited for the rest of a request.
-        idle_from: The time since which no request has been in progress.
+        begun: The time since which the server has waited for the rest of a request, or `NEVER` if it is not waiting.
+        idle_from: The time since which no request has been in progress, or `NEVER` while one is.
     """
 
     def __init__(self, **kwargs: Any) -> None:
@@ -81,7 +82,9 @@ class ParsingConnection(HttpToolsProtocol):
         self._header_bytes = 0
         self._unfinished_bytes = 0
         """The bytes parsed since the end of the last head, piece of a body, or request."""
-        self._body_bytes = self._body_step = 0
+        self._body_bytes = 0
+        self._body_step = 0
+        """The value of `_body_bytes` when the time limit of the request last started again."""
         self._fault: ProblemError | None = None
         """Why a callback stopped the parser."""
         self._last_reply = b""
@@ -111,6 +114,7 @@ class ParsingConnection(HttpToolsProtocol):
         while at < len(data) and not self.is_refused:
             if self.pipeline:
                 return data[at:]
+            # The declared rest of a body can hold no further requests, so it need not be cut into pieces.
             size = PIECE_BYTES if len(data) - at <= PIECE_BYTES else PIECE_BYTES + self._body_left()
             piece = data[at : at + size]
             at += size
@@ -267,9 +271,9 @@ class ParsingConnection(HttpToolsProtocol):
         self.is_refused = True
         self.begun = NEVER
         cycle = self.cycle
-        if self.is_parsing and not self._is_in_headers:
+        if self.is_parsing and not self._is_in_headers:  # the fault is in a body, so uvicorn already has the request
             waiting = [queued for queued in self.pipeline if queued[0] is cycle]
-            if waiting:
+            if waiting:  # the application has not seen the request, and never will
                 self.pipeline.remove(waiting[0])
             elif cycle.response_started:  # the request was already refused, without its body
                 cycle.keep_alive = False

@@ -38,10 +38,12 @@ class Cycle(RequestResponseCycle):
                 self._send_whole(start, cast("bytes", message.get("body", b"")))
                 return
             if self.scope["http_version"] == "1.0":
+                # uvicorn sends a body without chunks only if it knows the length, so pretend to a huge one.
                 self.chunked_encoding = self.keep_alive = False
                 self.expected_content_length = sys.maxsize
             await super().send(start)
         if self.expected_content_length and not message.get("more_body", False):
+            # uvicorn checks that the last piece uses up the expected length, which may be the pretended one.
             self.expected_content_length = len(cast("bytes", message.get("body", b"")))
         await super().send(message)
 

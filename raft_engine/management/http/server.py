@@ -31,6 +31,7 @@ GRACE_S = 2
 """How long requests in progress may take when the endpoint stops; then they are answered with
 503."""
 LAST_WORD_S = 1
+"""How long the requests that are cancelled after `GRACE_S` may take to send that error."""
 OPENING_S = 10.0
 """How long a client may keep the endpoint waiting before and during its TLS handshake. A busy
 client program with hundreds of connections needs seconds.
