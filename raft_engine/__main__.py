@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the program and return its exit code."""
+    """Run the program and return its exit code. Without `arguments`, it is the whole process, and handles signals."""
     if arguments is None:
         signals.end_while_loading()
         if sys.argv[1:2] == ["serve"]:

@@ -62,6 +62,7 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 
 _READ_ERRORS = ("SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ", "SQLITE_IOERR_CORRUPTFS")
 _PASSING_IN_SQLITE = (*_READ_ERRORS, "SQLITE_FULL", "SQLITE_IOERR_SHMSIZE", "SQLITE_IOERR_WRITE")
+"""SQLite's errors that may go away by themselves: see `StorageFailed.may_pass`."""
 
 
 class RaftError(Exception):
@@ -364,8 +365,12 @@ class StorageFailed(Fatal):
     """
 
     def __init__(self, *args: object, error_name: str | None = None, hint: str = "", may_pass: bool = False) -> None:
-        super().__init__(*((f"{args[0]}; hint: {hint}",) if hint else args))
-        self.message = str(args[0] if hint else self)
+        if hint:
+            super().__init__(f"{args[0]}; hint: {hint}")
+            self.message = str(args[0])
+        else:
+            super().__init__(*args)
+            self.message = str(self)
         self.hint = hint
         self._error_name = error_name
         self.may_pass = may_pass or error_name in _PASSING_IN_SQLITE

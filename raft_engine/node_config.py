@@ -110,7 +110,7 @@ def load_node_config(path: Path) -> NodeConfig:
     except UnreadableTextError as error:
         raise ConfigError(f"{error}; {error.hint}" if error.hint else str(error)) from error
     try:
-        config = parse_node_config(document, _place(path), path.resolve().parent)
+        config = parse_node_config(document, _directory_as_typed(path), path.resolve().parent)
     except ConfigError as error:
         raise type(error)(f"{path}: {error}") from error
     if is_exposed:
@@ -128,11 +128,11 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     Raises:
         ConfigError: A setting is unknown, missing, of the wrong type or dangerous.
     """
-    _only(document, "", [*keys_of(""), "raft"])
+    _refuse_unknown_keys(document, "", [*keys_of(""), "raft"])
     cluster = _cluster_name(_need(document, "cluster", str))
     node_id = _node_id(_need(document, "node_id", int), "node_id")
     directory = _directory_name(_need(document, "data_dir", str))
-    data_dir, moved = _data_dir(directory, base, target or base, cluster, node_id)
+    data_dir, data_dir_alarms = _data_dir(directory, base, target or base, cluster, node_id)
     listen = _table(document, "listen")
     listen_management = check_host_port(_need(listen, "listen.management", str), "listen.management")
     listen_raft = check_host_port(_need(listen, "listen.raft", str), "listen.raft")
@@ -159,7 +159,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         scrub_interval_s=_scrub_interval_s(document),
         forward_writes=_optional(_table(document, "kv"), "kv.forward_writes", bool) or False,
         security=security,
-        alarms=(*moved, *alarms),
+        alarms=(*data_dir_alarms, *alarms),
         tls=tls,
         tokens_file=tokens_file,
     )
@@ -224,7 +224,7 @@ def check_management_url(url: str, where: str) -> None:
     Raises:
         ConfigError: The URL is invalid or a wildcard. The message names the setting `where`.
     """
-    _url(url, where)
+    _check_url(url, where)
     _check_connectable(host_name(urlsplit(url).netloc), where)
 
 
@@ -242,13 +242,13 @@ def _advertise(
     table = _table(document, "advertise")
     scheme = "https" if tls is not None and tls.mode == "require" else "http"
     management = _optional(table, "advertise.management", str)
-    management = management or f"{scheme}://{_own(listen_management, 'management', f'{scheme}://')}"
-    raft = _optional(table, "advertise.raft", str) or _own(listen_raft, "raft", "")
+    management = management or f"{scheme}://{_listen_as_advertised(listen_management, 'management', f'{scheme}://')}"
+    raft = _optional(table, "advertise.raft", str) or _listen_as_advertised(listen_raft, "raft", "")
     management = with_https(management) if scheme == "https" else management
     return check_address(NodeAddress(raft, management.rstrip("/")), "advertise")
 
 
-def _own(listen: str, key: str, scheme: str) -> str:
+def _listen_as_advertised(listen: str, key: str, scheme: str) -> str:
     """Return the listen address as the advertised address, if other nodes can connect to it."""
     if host_name(listen) in {"0.0.0.0", "::"}:  # noqa: S104 (that is what is refused)
         example = f"{scheme}THIS-HOST:{listen.rpartition(':')[2]}"
@@ -448,7 +448,8 @@ _OUTSIDE = ("cluster", "node_id", "data_dir")
 """Settings that belong above the first section."""
 
 
-def _only(table: Mapping[str, object], where: str, known: list[str]) -> None:
+def _refuse_unknown_keys(table: Mapping[str, object], where: str, known: list[str]) -> None:
+    """Refuse a key that is not among `known`. `where` is the table's name with a dot, or "" at the top level."""
     for key, value in table.items():
         if key in known:
             continue
@@ -477,13 +478,17 @@ def _raft(document: Mapping[str, object]) -> Config:
 def _table(document: Mapping[str, object], key: str, where: str = "", described_as: str = "") -> Mapping[str, object]:
     """Return a table after checking its keys against `SETTINGS`. `config_from_mapping` checks the
     keys of [raft].
+
+    Args:
+        where: The table's full name for messages, if that is not `key`.
+        described_as: The table's name in `SETTINGS`, if that is not its full name.
     """
     where = where or key
     table = document.get(key, {})
     if not isinstance(table, dict):
         raise ConfigError(f"{where} must be a table")
     if known := keys_of(described_as or where):
-        _only(table, f"{where}.", known)
+        _refuse_unknown_keys(table, f"{where}.", known)
     return table
 
 
@@ -498,6 +503,7 @@ def _optional(table: Mapping[str, object], where: str, kind: type[T]) -> T | Non
 
 
 def _need(table: Mapping[str, object], where: str, kind: type[T]) -> T:
+    """Return the required setting with the full name `where`."""
     value = _optional(table, where, kind)
     if value is None:
         elsewhere = next((key for key, inner in table.items() if isinstance(inner, dict) and where in inner), None)
@@ -507,7 +513,7 @@ def _need(table: Mapping[str, object], where: str, kind: type[T]) -> T:
     return value
 
 
-def _place(path: Path) -> Path:
+def _directory_as_typed(path: Path) -> Path:
     """Return the directory of a file without resolving links, not even those in the shell's working
     directory.
     """
@@ -519,8 +525,10 @@ def _place(path: Path) -> Path:
 
 
 def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: NodeId) -> tuple[Path, tuple[Alarm, ...]]:
-    """Return the data directory. Version 0.1.0 resolved the path relative to the target of a linked
-    file, so the data may be there.
+    """Return the data directory, and an alarm if it is not where the setting says.
+
+    A relative path is relative to `base`, the directory of the settings file. If that file is a link, version 0.1.0
+    used `target` instead, the directory of the link's target. If the node's data is only there, the node still uses it.
     """
     path = setting_path(written, "data_dir", base)
     other = setting_path(written, "data_dir", target)
@@ -533,6 +541,7 @@ def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: Nod
 
 
 def _token_path(table: Mapping[str, object], base: Path, target: Path) -> Path | None:
+    """Return the path of the tokens file. As in `_data_dir`, a file that exists only relative to `target` is used."""
     try:
         written = _optional(table, "security.tokens", str)
         if written is None:
@@ -583,7 +592,7 @@ def check_host_port(value: str, where: str) -> str:
     return value
 
 
-def _url(value: str, where: str) -> None:
+def _check_url(value: str, where: str) -> None:
     try:
         parts = urlsplit(value)
         sound = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0

@@ -56,23 +56,23 @@ def run(options: argparse.Namespace) -> int:
     path, cluster, node_id = whose(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
         identity = data_dir.identity
-        _check(path, identity, identity.fenced)
-        found = _gather(path, identity, _tls(options))
-        for line in _summary(path, identity, found):
+        _refuse_if_outdated(path, identity, identity.fenced)
+        evidence = _gather(path, identity, _tls(options))
+        for line in _summary(path, identity, evidence):
             say(line)
-        if found.silent and options.config is None:
+        if evidence.silent and options.config is None:
             say(f"if the nodes use TLS, use --config {quote(here().config)}: its certificates are needed to reach them")
-        if found.runs_at:
+        if evidence.runs_at:
             raise WouldLose(
-                f"node {node_id} runs at {found.runs_at}, on another directory; nothing was changed",
+                f"node {node_id} runs at {evidence.runs_at}, on another directory; nothing was changed",
                 path=str(path),
                 hint="to move the node here, stop that process and copy its directory again",
             )
-        _check(path, identity, found.outdated)
-        if found.knows_members and not (found.silent or found.on_copies):
+        _refuse_if_outdated(path, identity, evidence.outdated)
+        if evidence.knows_members and not (evidence.silent or evidence.on_copies):
             say(f"nothing was changed: start node {node_id}, and the other voters will confirm this copy")
             return DONE
-        if not _confirmed(options, cluster, _question(node_id, found)):
+        if not _confirmed(options, cluster, _question(node_id, evidence)):
             return not_confirmed(options)
         if identity.copied is Copied.RUNNING:  # the copy may be the newest, and still be torn
             directory = data_dir.state_machine_path
@@ -83,7 +83,7 @@ def run(options: argparse.Namespace) -> int:
     return DONE
 
 
-def _check(path: Path, identity: Identity, outdated: str) -> None:
+def _refuse_if_outdated(path: Path, identity: Identity, outdated: str) -> None:
     """Refuse the copy if `outdated` gives a reason.
 
     Raises:
@@ -118,20 +118,20 @@ def _gather(path: Path, identity: Identity, tls: NodeTls) -> Evidence:
         return asyncio.run(gather(path, identity, ask))
 
 
-def _summary(path: Path, identity: Identity, found: Evidence) -> Iterator[str]:
+def _summary(path: Path, identity: Identity, evidence: Evidence) -> Iterator[str]:
     """Return a line for each thing that is known."""
     contact = load_contact(path, Files())
     at = f"; at {contact.at} it held every acknowledged write" if contact is not None else ""
-    yield f"this copy of node {identity.node_id}: {_starts(identity.boot_count)}, log up to entry {found.last.index}{at}"
-    for node_id, answer in sorted(found.answers.items()):
+    yield f"this copy of node {identity.node_id}: {_starts(identity.boot_count)}, log up to entry {evidence.last.index}{at}"
+    for node_id, answer in sorted(evidence.answers.items()):
         also = " on a copied directory, too" if answer.copied else ""
         yield f"node {node_id} runs{also}, with a log up to entry {answer.last.index}"
-    for node_id in found.silent:
+    for node_id in evidence.silent:
         yield f"node {node_id} does not answer"
-    if not found.knows_members:
+    if not evidence.knows_members:
         yield "the log contains no member list, so no other node can confirm this copy"
-    for other in found.beside:
-        newer = ", which is newer" if (other.starts, other.last) > (identity.boot_count, found.last) else ""
+    for other in evidence.beside:
+        newer = ", which is newer" if (other.starts, other.last) > (identity.boot_count, evidence.last) else ""
         yield f"{other.path} holds node {identity.node_id}, too: {_starts(other.starts)}, log up to entry {other.last.index}{newer}"
 
 
@@ -139,17 +139,17 @@ def _starts(count: int) -> str:
     return f"{count} start{'s' if count != 1 else ''}"
 
 
-def _question(node_id: NodeId, found: Evidence) -> str:
+def _question(node_id: NodeId, evidence: Evidence) -> str:
     """Return a text that says what accepting the copy does, and asks what only the operator can know."""
     what = f"lets node {node_id} vote with this copy\nwrites that the node acknowledged after the copy was taken may be lost"
-    later = [other for other in found.on_copies if found.answers[other].last > found.last]
+    later = [other for other in evidence.on_copies if evidence.answers[other].last > evidence.last]
     if later:
         what += f"\nnode {later[0]} runs on a copy with later entries: accept that copy first"
-    if found.silent:
-        noun = "nodes" if len(found.silent) > 1 else "node"
-        gone = f"{noun} {' and '.join(map(str, found.silent))}"
+    if evidence.silent:
+        noun = "nodes" if len(evidence.silent) > 1 else "node"
+        gone = f"{noun} {' and '.join(map(str, evidence.silent))}"
         what += f"\ncontinue only if {gone} will not return, and no later copy of node {node_id} exists"
-    if not found.knows_members:
+    if not evidence.knows_members:
         what += f"\ncontinue only if node {node_id} has not run on another directory since this copy was taken"
     return what
 

@@ -112,6 +112,7 @@ def _snapshot(path: Path) -> Iterator[Line]:
     except StorageError as error:
         if error.offset is not None:  # the offset is set for damage of the file, not of its content
             raise
+        # The snapshot is not the key-value store's. Decoding has used up its first chunks, so read it again as bytes.
         _, chunks = newest_snapshot(path) or (meta, iter(()))
         yield from ({"line": "chunk", "data_base64": _base64(chunk)} for chunk in chunks)
         return
@@ -120,8 +121,10 @@ def _snapshot(path: Path) -> Iterator[Line]:
 
 
 def _database(path: Path, point: SnapshotMeta) -> Iterator[Line]:
-    """Yield the content of the key-value store in place of a point. The store may be newer than the
-    point.
+    """Yield the content of the key-value store's database, for a snapshot that is a point.
+
+    A point has no data of its own, and only says that the database has applied an entry. The database may have
+    applied later entries too.
     """
     received = received_path(path / SNAPSHOT_DIRECTORY, point)
     file = received if received.exists() else newest_file(path / STATE_MACHINE_DIRECTORY)

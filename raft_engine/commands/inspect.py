@@ -93,13 +93,14 @@ def _run(directory: Path, options: argparse.Namespace) -> int:
     report = _describe(directory)
     if options.export != _STDOUT:
         _print(directory, report, options)
-    code = DAMAGED if report["problems"] else DONE
-    if options.export is not None:
-        code = _export(directory, report, options.export) or code
-    if options.entries is not None and report["log"] is not None and not _has_any(report["log"], *options.entries):
-        say(f"warning: none of these entries is in the log: {_extent(report['log'])}")
-        code = code or NOT_FOUND
-    return code
+    is_export_complete = options.export is None or _write_export(directory, report, options.export)
+    log = report["log"]
+    lacks_entries = options.entries is not None and log is not None and not _has_any(log, *options.entries)
+    if lacks_entries:
+        say(f"warning: none of these entries is in the log: {_extent(log)}")
+    if report["problems"] or not is_export_complete:
+        return DAMAGED
+    return NOT_FOUND if lacks_entries else DONE
 
 
 def _describe(directory: Path) -> Report:
@@ -114,10 +115,10 @@ def _describe(directory: Path) -> Report:
         shown.update(done, total, "bytes verified")
 
     with ProgressBar(quiet=not sys.stderr.isatty(), color=False, title="verifying") as shown:
-        found = describe_state_machine(state_machine, _by_bytes(bar, state_machine_bytes))
-        if found[1]:  # a restore may have replaced the file meanwhile
-            found = describe_state_machine(state_machine)
-        return describe(directory, state_machine=found, progress=bar)
+        description, problems = describe_state_machine(state_machine, _by_bytes(bar, state_machine_bytes))
+        if problems:  # a restore may have replaced the file meanwhile
+            description, problems = describe_state_machine(state_machine)
+        return describe(directory, state_machine=(description, problems), progress=bar)
 
 
 def _by_bytes(bar: Progress, size_bytes: int) -> Callable[[int, int], None]:
@@ -183,7 +184,8 @@ def check_new_file(directory: Path, target: str | None) -> None:
         raise WouldLose("the file already exists", path=target, hint="move it away, or choose another name")
 
 
-def _export(directory: Path, report: Report, target: str) -> int:
+def _write_export(directory: Path, report: Report, target: str) -> bool:
+    """Write the export to a new file or to stdout, and return whether it is complete."""
     if target == _STDOUT:
         exported = export(directory, report, sys.stdout.buffer)
     else:
@@ -191,13 +193,13 @@ def _export(directory: Path, report: Report, target: str) -> int:
         with os.fdopen(descriptor, "wb") as stream:
             exported = export(directory, report, stream)
             os.fsync(stream.fileno())
-        say(_exported(exported, target))
+        say(_export_summary(exported, target))
     for sentence in exported.missing:
         say(f"warning: the export ends early: {sentence}")
-    return DAMAGED if exported.missing else DONE
+    return not exported.missing
 
 
-def _exported(exported: Exported, target: str) -> str:
+def _export_summary(exported: Exported, target: str) -> str:
     counts = exported.counts
     items = counts["item"] + counts["chunk"]
     snapshot = f"{items} items of the snapshot" if items else "no snapshot"

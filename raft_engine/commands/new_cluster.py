@@ -95,13 +95,13 @@ def run(options: argparse.Namespace) -> int:
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
     kind = KEY_VALUE_STATE if options.state_machine is None else state_kind_named(options.state_machine)
-    with locked(site, joins=options.join or "") as found:
-        identity = found.identity
-        if identity is not None and _is_done(options, plan, identity, was_interrupted=found.was_interrupted):
-            _report_done(options, site, found, identity.cluster_id)
+    with locked(site, joins=options.join or "") as directory:
+        identity = directory.identity
+        if identity is not None and _is_done(options, plan, identity, was_interrupted=directory.was_interrupted):
+            _report_done(options, site, directory, identity.cluster_id)
             return DONE
-        if found.was_interrupted:
-            say(f"completed an interrupted command first (data that it moved aside: {found.retired or 'none'})")
+        if directory.was_interrupted:
+            say(f"completed an interrupted command first (data that it moved aside: {directory.retired or 'none'})")
         if plan is not None:
             check_plan(site, plan, identity)
         members = None
@@ -148,14 +148,17 @@ def _may_move_aside(options: argparse.Namespace, site: Site, identity: Identity 
     return said_yes(options, site.cluster, what)
 
 
-def _report_done(options: argparse.Namespace, site: Site, found: Locked, cluster_id: str) -> None:
+def _report_done(options: argparse.Namespace, site: Site, directory: Locked, cluster_id: str) -> None:
     state = f"node {site.node_id} is part of cluster {cluster_id}"
-    if found.was_interrupted:
-        _audit(options, site, found.retired)
+    if directory.was_interrupted:
+        _audit(options, site, directory.retired)
         say(f"completed the interrupted command: {state}; start it")
-        _name_old_data(site, found.retired)
+        _name_old_data(site, directory.retired)
     else:
-        say(f"{state} already; nothing was changed" + (f"; its old data is in {found.retired}" if found.retired else ""))
+        say(
+            f"{state} already; nothing was changed"
+            + (f"; its old data is in {directory.retired}" if directory.retired else "")
+        )
 
 
 def _audit(options: argparse.Namespace, site: Site, retired: str) -> None:
@@ -171,14 +174,15 @@ def _name_old_data(site: Site, retired: str) -> None:
 
 
 def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
+    """Begin a cluster with a backup, and return the name of the old data, or "" if there was none."""
     check = partial(refuse_second_cluster, site, identity, tls=tls)
     with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read:
         begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
-    found = begun.description
+    about = begun.description
     say(
-        f"node {site.node_id} now holds the data of cluster {found.cluster!r} as of {entry_text(found.last_log_id)} ({found.taken_at})"
+        f"node {site.node_id} now holds the data of cluster {about.cluster!r} as of {entry_text(about.last_log_id)} ({about.taken_at})"
     )
-    say_left_out(found.left_out)
+    say_left_out(about.left_out)
     say(f"start the node: it will be the only voter of cluster {begun.cluster_id}")
     joining = f"raft-engine new-cluster --config node.toml --join {begun.cluster_id}"
     say(f"on each other machine: {command_line(joining) if here().is_service else joining}")  # only services share a path
@@ -186,6 +190,8 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
 
 
 def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None, left_out: list[LeftOut]) -> str:
+    """Carry out a recovery plan, and return the name of the old data. Damaged keys are added to `left_out`."""
+
     def report(damaged: LeftOut) -> None:
         say_left_out(damaged)  # list the keys before the data is replaced, because a repetition would not list them
         left_out.append(damaged)
@@ -223,6 +229,7 @@ def _check_id(site: Site, cluster_id: str, members: Membership | None) -> None:
 
 
 def _join(site: Site, cluster_id: str, members: Membership | None) -> str:
+    """Empty the node for another cluster, and return the name of the old data. `members` is None if they are unknown."""
     retired = join(site, cluster_id)
     node_id = site.node_id
     member = f"{node_id}={site.address.raft},{site.address.management}"

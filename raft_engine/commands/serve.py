@@ -67,8 +67,8 @@ def run(options: argparse.Namespace) -> int:
     except (StorageError, StorageFailed) as error:
         hint = sandbox_hint(os.environ) if _failed_with(error, "EROFS") else ""
         log_failure(f"{error}; {hint}" if hint else str(error), options.log_format)
-        # A disk that stopped the engine is still full at the restart, and exit code 4 would make
-        # the service manager stop restarting.
+        # Exit code 4 tells the service manager not to restart the node. That would be wrong for an error that may
+        # pass, such as a disk that is still full at the first restart.
         is_passing = _failed_with(error, *_DISK_FULL) or (options.stay_on_damage and may_pass(error))
         return ENGINE_FAILED if options.exit_on_failure and is_passing else DIRECTORY
     except RaftError as error:

@@ -207,10 +207,10 @@ def _rehearse(path: Path, cluster: str, node_id: NodeId, until: LogId, options: 
     identity = load_identity(path, Files())
     if identity is not None:
         _check_boot(identity.boot_count, options.expect_boot, path)
-    known = check_barrier(path, until, Files())
+    last_entry = check_barrier(path, until, Files())
     print(
         f"node {node_id} of cluster {cluster!r}: would move {', '.join(PARTS)} to {path}/retired-…, and keep vote and identity"
     )
-    ends = f"; its log ends with {entry_text(known)}" if known else ""
+    ends = f"; its log ends with {entry_text(last_entry)}" if last_entry else ""
     print(f"the node would stay in recovery until its log holds {entry_text(until)}{ends}")
     return DONE

@@ -58,7 +58,9 @@ def path_in_use(chain: Sequence[Certificate], authorities: Sequence[Certificate]
     """
     path = [chain[0]]
     unused = list(chain[1:])
-    while chain[0] not in authorities:
+    if chain[0] in authorities:
+        return CertificatePath(chain[0])
+    while True:
         trusted = _issuer_of(path[-1], authorities, now)
         if trusted is not None:
             return CertificatePath(path[0], tuple(path[1:]), trusted)

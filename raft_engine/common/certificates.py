@@ -127,7 +127,8 @@ def _has_signed(issuer: bytes, certificate: bytes) -> bool:
         signed.verify_directly_issued_by(signer)
     except InvalidSignature:
         return False
-    except ValueError:  # the key is of another kind, or the same name has another encoding, which OpenSSL accepts
+    except ValueError:
+        # Either the key is of another kind, or the two names are encoded differently. OpenSSL accepts only the latter.
         return signer.subject == signed.issuer and signer.subject.public_bytes() != signed.issuer.public_bytes()
     except (UnsupportedAlgorithm, TypeError):  # OpenSSL knows more algorithms
         return signer.subject == signed.issuer
@@ -152,6 +153,7 @@ def _parsed(der: bytes) -> x509.Certificate:
     from cryptography import x509
 
     # Some public CAs have the serial number 0, and users cannot change that.
+    # So the warning about it is ignored. The filter is added and removed by hand, because
     # `catch_warnings` would undo what another thread does to the filters meanwhile.
     ignored = ("ignore", re.compile("Parsed a (negative )?serial number"), Warning, re.compile(__name__), 0)
     filters = cast("list[object]", warnings.filters)

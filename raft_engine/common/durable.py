@@ -97,9 +97,11 @@ def keep_attributes(descriptor: int, target: Path) -> bool:
         return True
     if not stat.S_ISREG(old.st_mode):
         return True
-    for owner, group in ((-1, old.st_gid), (old.st_uid, -1)):
-        with suppress(OSError):
-            os.fchown(descriptor, owner, group)
+    # Two calls, because a user who may not change the owner may still be allowed to change the group.
+    with suppress(OSError):
+        os.fchown(descriptor, -1, old.st_gid)
+    with suppress(OSError):
+        os.fchown(descriptor, old.st_uid, -1)
     with suppress(OSError):  # most files have no access control list, and some file systems have no modes
         os.fchmod(descriptor, stat.S_IMODE(old.st_mode) & 0o777)
         if hasattr(os, "setxattr"):  # only Linux has it

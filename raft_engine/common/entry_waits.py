@@ -20,7 +20,11 @@ therefore costs only a few hundred samples.
 
 
 def own_position(stored: int, committed: int, applied: int) -> int:
-    """Return the last entry that does not wait for the leader itself, which must store and apply a write to answer it."""
+    """Return the leader's own position, for `EntryWaits`.
+
+    To answer a write, the leader must both store and apply it. So while committed entries wait to be applied, its
+    position is the last applied entry. Otherwise it is the last stored entry, as for a follower.
+    """
     return applied if applied < committed else stored
 
 
@@ -29,7 +33,9 @@ class EntryWaits:
 
     def __init__(self) -> None:
         self._lacking: dict[int, list[tuple[int, float]]] = {}
-        """The index and the time of the samples that each member has not reached, oldest first."""
+        """For each member, the samples that it has not reached, oldest first. A sample is the leader's last
+        index and the time at which the log ended there.
+        """
 
     def sample(self, positions: Mapping[int, int], last: int, now_ms: float) -> None:
         """Record that the leader's log ends at `last`."""
@@ -50,6 +56,6 @@ class EntryWaits:
 
 
 def stalled_members(waiting_ms: Mapping[int, float], limit_ms: float, leader: int, *, serves: bool) -> tuple[int, ...]:
-    """Return the members that make no progress. A leader that is out of service is one: it answers no write."""
+    """Return the members that make no progress. The leader is among them if it is out of service."""
     out_of_service = None if serves else leader
     return tuple(node for node, waited_ms in waiting_ms.items() if waited_ms >= limit_ms or node == out_of_service)

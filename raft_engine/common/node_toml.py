@@ -33,7 +33,10 @@ def marked_as_inherited(text: str) -> str:
 
 
 def as_plain_toml(text: str) -> str:
-    """Return a node.toml that earlier releases read too. The lines of the later table keep their numbers."""
+    """Return a node.toml as valid TOML, which earlier releases read too, by merging each repeated table.
+
+    The lines of the later table keep their numbers, so that an error names the line that the user wrote.
+    """
     lines = text.split("\n")
     for table in _TABLES:
         headers = [at for at, line in enumerate(lines) if re.fullmatch(rf"\s*\[\s*{table}\s*]\s*(#.*)?", line)]
@@ -47,6 +50,7 @@ def _merged(lines: list[str], first: int, second: int) -> list[str]:
     own = set(map(_key_in, _body(lines, second))) - {""}
     inherited = [f"# {line}" if _key_in(line) in own else line for line in _body(lines, first)]
     between = lines[first + 1 + len(inherited) : second]
+    # Two empty lines replace the comment `INHERITED` and the first header, which keeps the number of lines.
     return [*lines[: first - 1], "", "", *between, lines[second], *inherited, *lines[second + 1 :]]
 
 

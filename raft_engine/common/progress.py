@@ -30,7 +30,8 @@ class ProgressBar:
         self._title = title
         self._bar: Progress | None = None
         self._color = color
-        self._seen: deque[tuple[float, float]] = deque()
+        self._recent_shares: deque[tuple[float, float]] = deque()
+        """The time and the share of each update within the last `_RATE_OVER_S`."""
         self._unit = ""
         self._share = self._share_before_phase = 0.0
         self._printed_at: float | None = None
@@ -97,10 +98,10 @@ class ProgressBar:
 
     def _time_left(self) -> str:
         now = time.monotonic()
-        self._seen.append((now, self._share))
-        while now - self._seen[0][0] > _RATE_OVER_S:
-            self._seen.popleft()
-        begun, before = self._seen[0]
+        self._recent_shares.append((now, self._share))
+        while now - self._recent_shares[0][0] > _RATE_OVER_S:
+            self._recent_shares.popleft()
+        begun, before = self._recent_shares[0]
         if now - begun <= 0.2 or self._share == before:
             return ""
         return f", {human_seconds((1 - self._share) * (now - begun) / (self._share - before))} left"

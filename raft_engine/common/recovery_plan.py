@@ -107,16 +107,16 @@ def decode_plan(data: bytes) -> RecoveryPlan:
     """
     try:
         outer: Any = json.loads(data)
-        known = outer["format"]
+        stored_format = outer["format"]
         content = outer["plan"]
         checksum = outer["sha256"]
-        plan = msgspec.convert(content, RecoveryPlan) if known == FORMAT else None
+        plan = msgspec.convert(content, RecoveryPlan) if stored_format == FORMAT else None
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         is_report = '"identity"' in data[:PLAN_BYTES_MAX].decode("utf-8", "replace")
         what = "the report of a node" if is_report else "not a recovery plan"
         raise UnreadablePlanError(f"it is {what}; raftctl recover plan --to FILE writes a plan") from error
     if plan is None:
-        raise UnreadablePlanError(f"it is a plan of format {known}, but this program reads format {FORMAT}")
+        raise UnreadablePlanError(f"it is a plan of format {stored_format}, but this program reads format {FORMAT}")
     if checksum != _checksum(content):
         raise UnreadablePlanError("the plan was changed since it was written; create it again: raftctl recover plan")
     return plan

@@ -148,12 +148,15 @@ def _decoded(data: bytes, encoding: str, name: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def _typographic(lines: list[str], wrong: int) -> str:
-    """Return the line that contains a substituted character, preferably the one that cannot be
-    parsed.
+def _typographic(lines: list[str], error_line: int) -> str:
+    """Return the end of a message that names a substituted character and its line, or "" if there is none.
+
+    The line at which parsing failed is searched first. `error_line` is its number, or 0 if that is unknown.
     """
-    order = [wrong, *range(1, len(lines) + 1)] if 0 < wrong <= len(lines) else range(1, len(lines) + 1)
-    for number in order:
+    numbers = list(range(1, len(lines) + 1))
+    if error_line in numbers:
+        numbers.insert(0, error_line)
+    for number in numbers:
         code = lines[number - 1].split("#", 1)[0]
         found = next((character for character in code if character in _TYPOGRAPHIC), None)
         if found is not None:

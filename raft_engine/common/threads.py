@@ -64,6 +64,7 @@ class Workers(ThreadPoolExecutor):
     def call(self, function: Callable[[], T]) -> asyncio.Future[T]:
         """Submit a call for the running event loop, which need not await the result."""
         future = asyncio.wrap_future(self.submit(function))
+        # Retrieve the exception, or asyncio would log it if the future is never awaited.
         future.add_done_callback(lambda done: done.cancelled() or done.exception())
         return future
 
@@ -98,8 +99,9 @@ class Workers(ThreadPoolExecutor):
     def _cancel_all(self) -> None:
         try:
             while (job := self._jobs.get_nowait()) is not None:
-                job[0].cancel()
-                job[0].set_running_or_notify_cancel()
+                future, _ = job
+                future.cancel()
+                future.set_running_or_notify_cancel()  # wakes the callers of `concurrent.futures.wait`
         except Empty:
             return
 

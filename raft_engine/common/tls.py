@@ -116,10 +116,12 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
     chain = _certificates(cert, irregular) if cert is not None else ()
     if cert is not None:
         key = key or cert
-        if why := why_no_key(key, _content(key)):
-            raise TlsFileError(f"{key} {why[0]}", why[1])
-        # The sort is stable, so a file whose first certificate has signed no other keeps its order.
-        ordered = tuple(sorted(chain, key=lambda one: any(other != one and has_signed(one, other) for other in chain)))
+        if problem := why_no_key(key, _content(key)):
+            why, hint = problem
+            raise TlsFileError(f"{key} {why}", hint)
+        # This side's own certificate must come first. It is the one that has signed no other in the file.
+        # The sort is stable, so a file that already begins with such a certificate stays as it is.
+        ordered = tuple(sorted(chain, key=lambda one: _has_signed_another(one, chain)))
         if ordered[0] != chain[0]:
             chain = ordered
             irregular.add(cert)
@@ -127,6 +129,10 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
         raise TlsFileError(f"{key} is a key without a certificate", "also name the certificate file")
     authorities = _certificates(ca, irregular) if ca is not None else ()
     return Credentials(cert, key, ca, chain, authorities, frozenset(irregular))
+
+
+def _has_signed_another(one: Certificate, chain: tuple[Certificate, ...]) -> bool:
+    return any(other != one and has_signed(one, other) for other in chain)
 
 
 def why_exposed(key: Path) -> str:
@@ -314,6 +320,7 @@ _OF_VERIFY_CODE: Final = {
     62: "wrong_name",
     64: "wrong_name",
 }
+"""The reason for each of OpenSSL's X509_V_ERR numbers, with which this side refuses a certificate."""
 _OF_ALERT: Final = {
     "ALERT_CERTIFICATE_EXPIRED": "expired",
     "ALERT_BAD_CERTIFICATE": "not_yet_valid",
@@ -321,7 +328,9 @@ _OF_ALERT: Final = {
     "ALERT_UNSUPPORTED_CERTIFICATE": "wrong_purpose",
     "ALERT_CERTIFICATE_REQUIRED": "no_certificate",
 }
-"""The keys are the ends of OpenSSL's error names, because the beginnings depend on OpenSSL's version."""
+"""The reason for each alert with which the other side refuses this side. The keys are the ends of OpenSSL's
+error names, because the beginnings depend on OpenSSL's version.
+"""
 _NO_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"})
 
 
@@ -371,7 +380,7 @@ def _distrusted(
             return Explanation(reason, detail, "use a name that the certificate has, or create a certificate with this name")
         case "unknown_authority":
             issuer = f"{theirs.issuer or 'an unnamed CA'}, which" if theirs else "a CA that"
-            detail = f"the certificate of {other} is from {issuer} is not known here ({_known(own)})"
+            detail = f"the certificate of {other} is from {issuer} is not known here ({_trusted_authorities(own)})"
             return Explanation(reason, detail, f"add that CA to {own.ca or 'a file, and pass it with --cacert FILE'}")
         case "wrong_purpose":
             has = f"; it has {', '.join(theirs.purposes)}" if theirs else ""
@@ -438,7 +447,7 @@ def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanati
     return Explanation(reason, detail, hint, is_refusal=True)
 
 
-def _known(own: Credentials) -> str:
+def _trusted_authorities(own: Credentials) -> str:
     if own.ca is None:
         return "the system's CAs are trusted"
     return f"{own.ca} has {', '.join(authority.subject or authority.fingerprint for authority in own.authorities)}"

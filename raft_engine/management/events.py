@@ -98,7 +98,7 @@ class EventLog:
             for kind, data in differences(before, now):
                 self._count += 1
                 self._kept.append((self._count, _encode(f"{self._era}-{self._count}", kind, data)))
-            if self._kept and self._kept[-1][0] == self._count and now != before:
+            if self._kept and now != before:
                 self._wake()
             before = now
             await asyncio.sleep(LOOK_EVERY_S)

@@ -35,7 +35,7 @@ class KeptBackup:
     def __init__(self, make: Make) -> None:
         self.id: Final = secrets.token_hex(8)
         self._making = asyncio.create_task(make(self.id), name="backup")
-        self._making.add_done_callback(self._made)
+        self._making.add_done_callback(self._on_made)
         self._readers = 0
         self._used_at = asyncio.get_running_loop().time()
 
@@ -77,17 +77,17 @@ class KeptBackup:
         with self._in_use():
             return await in_thread(self._making.result().read, wanted.start, min(len(wanted), PART_BYTES))
 
-    async def read(self, wanted: range, begun: bytes = b"") -> AsyncIterator[bytes]:
-        """Yield a range in pieces, with the same errors as `part`. `begun` is the result of `part`
+    async def read(self, wanted: range, first_part: bytes = b"") -> AsyncIterator[bytes]:
+        """Yield a range in pieces, with the same errors as `part`. `first_part` is the result of `part`
         for this range, if known.
         """
         with self._in_use():
-            while wanted and (data := begun or await self.part(wanted)):
+            while wanted and (data := first_part or await self.part(wanted)):
                 for offset in range(0, len(data), PIECE_BYTES):
                     yield data[offset : offset + PIECE_BYTES]
                     await asyncio.sleep(0)
                 wanted = wanted[len(data) :]
-                begun = b""
+                first_part = b""
 
     @contextmanager
     def _in_use(self) -> Iterator[None]:
@@ -107,7 +107,7 @@ class KeptBackup:
     def _touch(self) -> None:
         self._used_at = asyncio.get_running_loop().time()
 
-    def _made(self, making: asyncio.Task[Backup | BackupStream]) -> None:
+    def _on_made(self, making: asyncio.Task[Backup | BackupStream]) -> None:
         self._touch()
         if not making.cancelled():
             # `ready` reports the error. This line prevents a warning if `ready` is never called.
@@ -119,7 +119,7 @@ class KeptBackups:
 
     def __init__(self) -> None:
         self._kept: KeptBackup | None = None
-        self._looking: asyncio.Task[None] | None = None
+        self._expiring: asyncio.Task[None] | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -136,8 +136,8 @@ class KeptBackups:
             hint = f"ask another node, or try again {RESUMED_WITHIN_S:.0f} s after the last request for that backup"
             raise ProblemError("busy", f"backup {before.id} is being created or read", hint=hint)
         self._kept = kept = KeptBackup(make)
-        if self._looking is None:
-            self._looking = asyncio.create_task(self._expire_idle(), name="backups")
+        if self._expiring is None:
+            self._expiring = asyncio.create_task(self._expire_idle(), name="backups")
         if before is not None:
             await before.discard()
         return kept
@@ -166,8 +166,8 @@ class KeptBackups:
 
     async def close(self) -> None:
         """Delete the backup, as the endpoint stops."""
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._expiring is not None:
+            self._expiring.cancel()
         if self._kept is not None:
             await self._kept.discard()
             self._kept = None
@@ -179,6 +179,6 @@ class KeptBackups:
             if kept is None or kept.idle_s >= KEPT_S:
                 break
             await asyncio.sleep(max(1.0, KEPT_S - kept.idle_s))
-        self._looking = None
+        self._expiring = None
         if kept is not None:
             await self.drop(kept.id)

@@ -18,10 +18,10 @@ class Recent:
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._until: dict[str, float] = {}
-        """The oldest first."""
+        """The time until which each message is remembered, the oldest message first."""
 
     def is_new(self, what: str) -> bool:
-        """Return whether the message `what` is new, and so should be logged."""
+        """Return whether the message `what` is new, and so should be logged. A new message is remembered."""
         now = self._now()
         while self._until and next(iter(self._until.values())) <= now:
             del self._until[next(iter(self._until))]

@@ -41,6 +41,7 @@ class LogWriter(logging.Handler):
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._reported = 0
+        """How many of the dropped lines a notice in the log has reported."""
         self._is_writing = self._is_closed = False
         self._changed = threading.Condition()
         threading.Thread(target=self._write_queued, name="raft-log", daemon=True).start()
@@ -79,7 +80,7 @@ class LogWriter(logging.Handler):
             missing = self.dropped - self._reported
             notice = self._notice(missing) if missing else b""
             try:
-                # A pipe or a terminal that is not read says nothing about a disk.
+                # Only a write to a file is watched for a stalled disk. A pipe or a terminal may just not be read.
                 with DiskCall(None) if stat.S_ISREG(os.fstat(self._descriptor).st_mode) else nullcontext():
                     self._write_all(notice + b"".join(lines))
                 self._reported += missing

@@ -158,7 +158,16 @@ PROBLEMS: Final[Mapping[str, Row]] = {
 
 @dataclass(eq=False, repr=False)
 class ProblemError(RaftError):
-    """A refusal by the endpoint itself, or a refusal that needs a text of its own."""
+    """A refusal by the endpoint itself, or a refusal that needs a text of its own.
+
+    Attributes:
+        code: A key of `PROBLEMS`, which gives the HTTP status.
+        leader: The leader to name in the reply. By default, it is the one that this node knows.
+        headers: Further headers of the reply.
+        measured: The numbers behind the refusal, for programs.
+        key: The key whose condition has failed.
+        revision: The present revision of that key, or None if the key is absent.
+    """
 
     code: str
     detail: str
@@ -226,7 +235,7 @@ def as_problem(error: Exception) -> ProblemError:
 
 
 _REVEALING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
-"""The codes whose detail says something about the node."""
+"""The codes whose detail says something about the node. An unauthenticated client gets the title instead."""
 
 
 def leader_body(metrics: RaftMetrics, leader: NodeId | None, tls: NodeTls | None) -> schema.LeaderBody | None:

@@ -24,8 +24,8 @@ from raft_engine.types.outcomes import Outcome, ReadOutcome
 PROBE_WAIT_S: Final = 0.5
 """How long a probe waits for the read: half the default timeout of Kubernetes."""
 _CATCH_UP_MS: Final = 3_600_000.0
-"""How long the read may take. The read outlasts the probes, so that its index stays the same under
-load.
+"""How long the read may take. Later probes wait for the same read, because under load a new read for each
+probe would keep moving the index that the node has to reach.
 """
 
 
@@ -36,7 +36,7 @@ class Readiness:
         self._node = node
         self._engine_starts = node.member.engine_starts
         self._read: asyncio.Future[bool] | None = None
-        """The read in progress. Its result says whether the node has caught up."""
+        """The latest read. Its result says whether the node has caught up, and True holds until `_forget`."""
         self._ticket: Ticket | None = None
 
     async def why_not_ready(self) -> str | None:
@@ -101,7 +101,7 @@ def _why_not_serving(node: NodeControl) -> str | None:
         return f"the node is recovering until its log holds entry {metrics.recovery.until.index}: {metrics.recovery.reason}"
     if metrics.out_of_service:
         return metrics.out_of_service
-    if metrics.held_up_by:  # the alarm alone is not enough, because all disks may be slow together
+    if metrics.held_up_by:  # a stalled disk counts only while entries wait for it, because all disks may be slow together
         return metrics.held_up_by
     if metrics.leader is None:
         return "no leader is known"

@@ -311,6 +311,7 @@ async def read_body(receive: Receive, fields: Fields, bytes_max: int) -> bytes:
         detail = f"the transfer coding {printable(coding.decode('latin-1'))} is not known here"
         raise ProblemError("unknown_transfer_coding", detail, hint="send the body with Content-Length, or chunked")
     declared = fields.content_length
+    # The digits are counted first, because `int` refuses very long numbers.
     if declared is not None and (len(declared) > 18 or int(declared) > bytes_max):
         raise _too_large(bytes_max)
     parts: list[bytes] = []
@@ -352,9 +353,9 @@ def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -
             a wrong type or value.
     """
     if body or fields.content_type is not None:
-        found = media_type(fields)
-        if found != JSON:
-            detail = f"the content type is {printable(found.decode('latin-1')) if found else 'missing'}"
+        declared = media_type(fields)
+        if declared != JSON:
+            detail = f"the content type is {printable(declared.decode('latin-1')) if declared else 'missing'}"
             raise ProblemError("unsupported_media_type", detail, hint="send the header Content-Type: application/json")
     try:
         return decoder.decode(body or b"{}")
@@ -376,7 +377,7 @@ def _plain_json(body: bytes) -> bytes:
         text = decode(body, "the body")
     except UnreadableTextError:
         return body
-    return _BASE64.sub(lambda found: found[1] + re.sub(r"\\[rn]|\s", "", found[2]), text).encode()
+    return _BASE64.sub(lambda match: match[1] + re.sub(r"\\[rn]|\s", "", match[2]), text).encode()
 
 
 def json_reply(value: object, status: int = 200, headers: tuple[tuple[bytes, bytes], ...] = ()) -> Reply:
@@ -392,8 +393,9 @@ PLAIN_HEADERS: Final[HeaderList] = [(b"cache-control", b"no-store"), (b"x-conten
 
 
 def standing_headers(node_id: NodeId, term: Term, leader: NodeId | None, cluster_id: str) -> HeaderList:
-    """Return the X-Raft headers of every reply, except X-Raft-Applied. X-Raft-Leader is 0 if no
-    leader is known.
+    """Return the *standing* headers, which every reply has, except X-Raft-Applied.
+
+    X-Raft-Leader is 0 if no leader is known.
     """
     cluster = [(b"x-raft-cluster", cluster_id.encode())] if cluster_id else []
     return [
@@ -406,7 +408,7 @@ def standing_headers(node_id: NodeId, term: Term, leader: NodeId | None, cluster
 
 
 async def send_reply(send: Send, reply: Reply, standing: HeaderList) -> None:
-    """Send a complete reply."""
+    """Send a complete reply. `standing` are the headers that every reply has."""
     headers = [*standing, *reply.headers]
     if reply.status not in {204, 304}:
         headers.append((b"content-type", reply.content_type))
@@ -425,14 +427,14 @@ async def send_stream(receive: Receive, send: Send, reply: Reply, standing: Head
     assert reply.stream is not None
     headers = [*standing, *reply.headers, (b"content-type", reply.content_type), (b"x-accel-buffering", b"no")]
     await send({"type": "http.response.start", "status": reply.status, "headers": headers})
-    gone = asyncio.ensure_future(_gone(receive))
+    disconnected = asyncio.ensure_future(_until_disconnected(receive))
     pieces = aiter(reply.stream)
     piece: asyncio.Future[bytes | None] | None = None
     try:
         while True:
             piece = asyncio.ensure_future(_next(pieces))
-            await asyncio.wait((piece, gone), return_when=asyncio.FIRST_COMPLETED)
-            if gone.done():
+            await asyncio.wait((piece, disconnected), return_when=asyncio.FIRST_COMPLETED)
+            if disconnected.done():
                 piece.cancel()
                 await asyncio.wait((piece,))
                 return
@@ -446,7 +448,7 @@ async def send_stream(receive: Receive, send: Send, reply: Reply, standing: Head
             await send({"type": "http.response.body", "body": data, "more_body": True})
         await send({"type": "http.response.body", "body": b""})
     finally:
-        gone.cancel()
+        disconnected.cancel()
         if piece is not None:
             piece.cancel()
 
@@ -455,6 +457,6 @@ async def _next(pieces: AsyncIterator[bytes]) -> bytes | None:
     return await anext(pieces, None)
 
 
-async def _gone(receive: Receive) -> None:
+async def _until_disconnected(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass

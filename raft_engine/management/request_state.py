@@ -47,8 +47,9 @@ class RequestState(msgspec.Struct):
         forwards: Whether a follower passes the request's write on to the leader.
         change: The line of the audit log that still needs its result.
         stream: The content type of the reply, once the reply has begun as a stream.
-        revoked: Why a read was cancelled: its client has lost access.
-        answering: The task that answers in place of the handler of a change whose client has lost access.
+        revoked: The refusal to send, if the request is a read that was cancelled because its client lost access.
+        answering: The task that sends the refusal, if the request is a change whose client lost access. The
+            change itself goes on, but its handler's reply is dropped.
     """
 
     certificate: Certificate | None = None

@@ -35,6 +35,7 @@ class OpenRequests:
         self._context = context
         self._refuse = refuse
         self._open: dict[int, tuple[Scope, Send, asyncio.Task[Any] | None, float]] = {}
+        """The scope, the `send`, the task and the start time of each request, by the `id` of its scope."""
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, scope: Scope, send: Send) -> None:
@@ -68,6 +69,7 @@ class OpenRequests:
                     f"the client lost access while the request waited: {problem.detail}; the request may still take effect"
                 )
                 unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
+                # The refusal must not end the change in the audit log. The handler will do that, with the real result.
                 without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
                 state.answering = loop.create_task(self._refuse(without_change, send, unknown))
 

@@ -59,8 +59,8 @@ class AddressBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MembershipBody(msgspec.Struct, frozen=True):
-    """One voter set, or two during a joint change. `incarnations`: the valid incarnations of each
-    node id.
+    """The members of a cluster. `configs` has one voter set, or two during a joint change. `incarnations`
+    lists the valid incarnations of each node id.
     """
 
     configs: list[list[int]]
@@ -300,9 +300,9 @@ class BarrierRequest(Mutation, frozen=True, kw_only=True):
 
 
 class PrepareDigestRequest(Mutation, frozen=True, kw_only=True):
-    """The part of a node in the rebuild that begins with the next digest. The `source` keeps the state that
-    it has read for a minute, so that it can send that state without a second check. The `target` computes its
-    digest on request, or after 30 s.
+    """A request that tells a node its side in a rebuild, which begins with the next digest. The `source` will send
+    its state. It keeps the state that it reads for the digest for a minute, so that it need not check that state
+    again. The `target` will be rebuilt. It postpones its digest until the digest is requested, or for 30 s.
     """
 
     side: Literal["source", "target"]
@@ -494,7 +494,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClientBody(msgspec.Struct, frozen=True):
-    """A line of the tokens file. `certificate`: its DNS name; null for a bearer token."""
+    """A line of the tokens file. `certificate` is the DNS name in the client's certificate, or null for a bearer token."""
 
     role: str
     name: str

@@ -55,22 +55,36 @@ class CountsReader:
         self._log_bytes = log_bytes
         self._reading: asyncio.Future[None] | None = None
         self._due = 0.0
+        """The time on the event loop's clock after which no caller waits for `_reading`."""
 
     async def read(self, store: KeyValueStore, cluster_id: str) -> Counts:
-        """Return counts that were read after this call began, unless a read is overdue."""
+        """Return counts that were read after this call began, or the last counts if a read is overdue.
+
+        A read that is already in progress may miss the caller's last write. So the call lets that read finish,
+        and then starts a new one, or joins the one that another caller has started meanwhile.
+        """
         loop = asyncio.get_running_loop()
 
         async def refresh() -> None:
             free_bytes = await in_thread(self._free_bytes)
             self.last = await ask(store, lambda: _count(store, cluster_id, free_bytes))
 
-        if self._reading is not None and not self._reading.done():  # that read may miss the caller's last write
-            await asyncio.wait([self._reading], timeout=self._due - loop.time())
-        if self._reading is None or self._reading.done():
+        if self._is_reading:
+            await self._wait_until_due()
+        if not self._is_reading:
             self._reading = loop.create_task(refresh())
             self._due = loop.time() + COUNTING_S
-        await asyncio.wait([self._reading], timeout=self._due - loop.time())
+        await self._wait_until_due()
         return self.last._replace(log_bytes=self._log_bytes())
+
+    @property
+    def _is_reading(self) -> bool:
+        return self._reading is not None and not self._reading.done()
+
+    async def _wait_until_due(self) -> None:
+        """Wait for the latest read, but not past its deadline. An overdue read is not waited for at all."""
+        assert self._reading is not None, "a read was started"
+        await asyncio.wait([self._reading], timeout=self._due - asyncio.get_running_loop().time())
 
 
 def _count(store: KeyValueStore, cluster_id: str, free_bytes: int) -> Counts:
@@ -110,8 +124,10 @@ def check_absence_is_proved(store: KeyValueStore) -> None:
 def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
     """Refuse a write that needs damaged data, on a damaged node that still serves.
 
-    Once such an entry is in the log, the node could neither skip it nor apply it. In a file without
-    page checksums, damage affects single rows, so an unconditional write repairs its key.
+    Once such an entry is in the log, the node could neither skip it nor apply it. In a file with page
+    checksums, every write needs the page of its key. In an older file, damage affects single rows, so an
+    unconditional write repairs its key, and only a condition needs the old row. A node that is out of
+    service needs no check, because its engine refuses every write.
 
     Raises:
         Damaged: Nothing was written.
@@ -122,8 +138,10 @@ def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
     if not isinstance(command, Command):
         return
     for operation in command.operations:
-        if (store.verifies_absence or operation.condition is not None) and store.get(operation.key) is None:
-            check_absence_is_proved(store)
+        if store.verifies_absence:
+            store.get(operation.key)  # raises Damaged if the key's page is damaged
+        elif operation.condition is not None and store.get(operation.key) is None:
+            check_absence_is_proved(store)  # the key may be lost instead of absent
 
 
 async def fetch(store: KeyValueStore, key: bytes) -> None:

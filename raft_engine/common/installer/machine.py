@@ -197,6 +197,7 @@ def run(*words: str | Path, check: bool = True, cwd: str | None = None) -> str:
 
     Raises:
         InstallError: The program failed. The message has the last lines of its errors.
+        OSError: The program cannot be started.
     """
     done = subprocess.run(words, input="", capture_output=True, text=True, errors="replace", cwd=cwd, check=False)  # noqa: S603 (no shell)
     if check and done.returncode:

@@ -428,7 +428,7 @@ class Slot:
                         self.forwarding = asyncio.create_task(self._forward(forwarder, data))
                         return
                 ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
-                if ticket is None:  # the shortcut did not take the write, so it goes through all checks
+                if ticket is None:  # the engine has ended or the store is damaged, so the write needs the checks
                     check_can_apply(raft, context.node.store, data)
                     ticket = raft.submit_write(data, self.written)
                 self.ticket = ticket

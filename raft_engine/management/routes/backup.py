@@ -24,6 +24,7 @@ from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
 
 _OCTETS: Final = "application/octet-stream"
 _ENDLESS: Final = 2**62
+"""Stands for the size of a stream while that size is unknown."""
 _BEGIN_CODES: Final = (
     "busy",
     "no_leader",
@@ -154,9 +155,13 @@ async def fetch(call: Call) -> Reply:
 
 
 async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> Reply:
-    """Send all of a stream, or the beginning of a range. Size and checksum follow when they are known."""
+    """Reply with all of a streamed backup, or with as much of the requested range as one read gives.
+
+    The checksum and the exact size are known only near the end of the stream. Until then, the reply to a range has
+    an estimated size and no ETag.
+    """
     wanted = wanted_range(call.fields, stream.size_bytes if stream.sha256 else _ENDLESS, stream.sha256.encode())
-    try:
+    try:  # read before the reply begins, so that a part that is gone can still be refused with a status
         data = await kept.part(range(1) if wanted is None else wanted)
     except PartGoneError as error:
         raise ProblemError("backup_not_found", error.message, hint="create a new backup") from error

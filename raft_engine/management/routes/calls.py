@@ -150,7 +150,9 @@ async def batch(call: Call) -> Reply:
             return _failed(call, error)
 
     if isinstance(call.body, QueryBatch) and not any(body.watch_ms or body.expect for body in calls):
-        try:  # this needs no task, timer and request to the engine for each query
+        # One read for all queries saves a task, a timer and a request to the engine for each of them.
+        # If a query may take long or is invalid, there are no results, and each query runs alone below.
+        try:
             if results := await application.short_queries([body.data for body in calls], call.wait_s):
                 return json_reply(BatchReply([BatchItem(200, CallReply(*astuple(result))) for result in results]))
         except RaftError as error:
@@ -178,7 +180,8 @@ async def _carry_out(application: Application, call: Call, body: CommandRequest 
 
 
 def _application(call: Call) -> Application:
-    call.context.raft()
+    """Return the node's replicated class, after checking the engine and the request's expectation."""
+    call.context.raft()  # raises if the engine is stopped or has failed
     call.context.check_expectation(call.body.expect)
     application = call.context.node.application
     if application is None:

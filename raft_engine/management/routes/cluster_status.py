@@ -94,7 +94,9 @@ class Quorum(msgspec.Struct, frozen=True):
     reachable: int = 0
 
 
-class _Row(msgspec.Struct, frozen=True):
+class _Target(msgspec.Struct, frozen=True):
+    """A member in a leader's `replication`."""
+
     state: str = ""
 
 
@@ -111,7 +113,7 @@ class _Status(msgspec.Struct, frozen=True):
     recovering: object = None
     alarms: tuple[_Alarm, ...] = ()
     excluded: str | None = None
-    replication: dict[NodeId, _Row] | None = None
+    replication: dict[NodeId, _Target] | None = None
     stalled_members: tuple[NodeId, ...] = ()
 
     @property
@@ -133,11 +135,11 @@ def _parsed_status(answer: Answer) -> _Status | None:
         return None
 
 
-def worst_quorum(membership: Membership, text: Mapping[NodeId, Answer], older: Collection[PeerId] = ()) -> Quorum:
+def worst_quorum(membership: Membership, answers: Mapping[NodeId, Answer], older: Collection[PeerId] = ()) -> Quorum:
     """Return the state of the voter set that can lose the fewest nodes. A joint configuration needs
     a majority in each set. Members in `older` run, although their status is not known.
     """
-    statuses = {node_id: status for node_id, answer in text.items() if (status := _parsed_status(answer)) is not None}
+    statuses = {node_id: status for node_id, answer in answers.items() if (status := _parsed_status(answer)) is not None}
     cut_off = _cut_off(statuses.values())
     running = {(node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part}
     running |= {(peer.node_id, peer.incarnation) for peer in older}

@@ -88,7 +88,8 @@ async def digest(call: Call) -> Reply:
         why = "newer requests replaced this digest before it was computed, or the engine was stopped"
         raise _no_digest(asked.log_id.index, why)
     if "at" not in call.query:
-        store.report_as_mark(asked)  # an idle cluster gets no mark, and its nodes must learn of a difference too
+        # A mark makes the scrub compare the nodes. An idle cluster gets no mark, so let this digest count as one.
+        store.report_as_mark(asked)
     reply = schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program, parts=asked.parts or UNSET)
     return json_reply(reply)
 
@@ -102,7 +103,7 @@ async def digest(call: Call) -> Reply:
     codes=("precondition_failed", "raft_stopped"),
 )
 async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply:
-    call.context.raft()  # a stopped engine gets a new store when it starts
+    call.context.raft()  # raises if the engine is stopped: its next start replaces the store, and the announcement with it
     call.context.check_expectation(body.expect)
     store = call.context.node.store
     if not isinstance(store, DiskStore):

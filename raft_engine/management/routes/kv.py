@@ -2,6 +2,9 @@
 
 There is no router and no response object: the path is split by hand, headers are read in one pass,
 and a write costs one future and one timer. Limits and refusals are the same as for other paths.
+The keys below `raftctl/` are the *operators'* keys, such as the cluster lock. Writing one needs the
+role `operate`, and they exist even on a node whose state machine is not the key-value store.
+
 Source: RFC 9110 13 (conditional requests).
 """
 
@@ -144,7 +147,9 @@ class KeyValueRoutes:
             detail = "this service has its own state machine instead of the key-value store"
             raise ProblemError("not_supported", detail, hint="use the service's own interface")
         if fields.x_raft_command is not None and role >= Role.WRITE:
-            with suppress(ProblemError):  # an application's token must not be able to flood the audit log
+            # A write that names a command of raftctl is audited, but only if its client is an operator.
+            # Otherwise an application's token could flood the audit log.
+            with suppress(ProblemError):
                 check_again(self._context.node.security, fields.authorization, Role.OPERATE, state.certificate)
                 state.change = await self._context.node.audit.begin(scope, caller, None)
         if method == "PUT":
@@ -163,7 +168,7 @@ class KeyValueRoutes:
     async def _put(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)
         options = self._write_options(scope)
-        wanted = read_preconditions(fields)
+        preconditions = read_preconditions(fields)
         repeat_key = idempotency_key(fields)
         if fields.content_range is not None:  # RFC 9110 14.5
             detail = "a value is always written as a whole, but Content-Range requests a part"
@@ -172,11 +177,11 @@ class KeyValueRoutes:
             detail = "the body is a multipart form, which would be stored whole as the value"
             raise malformed(detail, "send the value itself: curl -T FILE, without -F")
         value = await read_body(receive, fields, VALUE_BYTES_MAX)
-        self._check_expectation(scope, options.expect)
+        self._apply_expectation(scope, options.expect)
         outcome = await self._write_if(
             scope,
             key,
-            wanted,
+            preconditions,
             options.timeout_s,
             repeat_key,
             lambda condition: encode_put(key, value, condition, repeat_key),
@@ -186,19 +191,28 @@ class KeyValueRoutes:
     async def _delete(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)
         options = self._write_options(scope)
-        wanted = read_preconditions(fields)
+        preconditions = read_preconditions(fields)
         repeat_key = idempotency_key(fields)
         if media_type(fields) == JSON:  # other bodies have no meaning (RFC 9110 9.3.5)
             body = decode_json(await read_body(receive, fields, JSON_BODY_BYTES_MAX), fields, self._mutation)
-            self._check_expectation(scope, body.expect)
-        self._check_expectation(scope, options.expect)
+            self._apply_expectation(scope, body.expect)
+        self._apply_expectation(scope, options.expect)
         outcome = await self._write_if(
-            scope, key, wanted, options.timeout_s, repeat_key, lambda condition: encode_delete(key, condition, repeat_key)
+            scope,
+            key,
+            preconditions,
+            options.timeout_s,
+            repeat_key,
+            lambda condition: encode_delete(key, condition, repeat_key),
         )
         return written_reply(outcome, repeat_key)
 
     async def _delete_prefix(self, scope: Scope, fields: Fields) -> Reply:
-        """Delete the next keys of a prefix. If a client changes one of them meanwhile, try again with fewer keys."""
+        """Delete the next batch of keys with a prefix, in one entry.
+
+        The entry fails if another client has changed one of its keys meanwhile, and is then tried again with fewer
+        keys. If more batches follow, the reply is delayed, so that the deletion does not hold up other writers.
+        """
         query = read_query(scope["query_string"], DELETE_QUERY)
         check_untagged(fields, "DELETE")
         self._choose_forwarding(scope, query)
@@ -212,25 +226,27 @@ class KeyValueRoutes:
         deadline = now() + _timeout_s(query)
         await self._until_readable(query)
         limit = OPERATIONS_MAX if after else FIRST_KEYS
-        has_rivals = False
+        others_are_writing = False
         while True:
-            self._context.raft()  # a stopped engine has no store
+            self._context.raft()  # raises if the engine is stopped, because its store is then closed
             store = self._context.node.store
             check_absence_is_proved(store)
-            alone_upto = store.last_applied.index + 1
+            next_index = store.last_applied.index + 1
             part = await ask(store, partial(next_deletion, store, prefix, after, revision, limit))
             if not part.data:
                 break
             outcome = await self._write(scope, part.data, max(0.0, deadline - now()))
             if isinstance(outcome.result, Applied):
-                has_rivals |= max(outcome.log_id.index, store.last_applied.index) > alone_upto
+                # Without other writers, the deletion is the entry `next_index`, and nothing follows it.
+                others_are_writing |= max(outcome.log_id.index, store.last_applied.index) > next_index
                 break
             limit = max(1, limit // 4)
-            has_rivals = True
-            if store.last_applied.index < outcome.log_id.index:  # a follower has not seen the rival's write yet
+            others_are_writing = True
+            if store.last_applied.index < outcome.log_id.index:  # a follower has not seen the other client's write yet
                 await self._until_readable(query)
         if part.data and part.following is not None:
-            await ask(store, partial(store.yield_to_writers, min(YIELD_S, (deadline - now()) / 2), are_active=has_rivals))
+            within_s = min(YIELD_S, (deadline - now()) / 2)
+            await ask(store, partial(store.yield_to_writers, within_s, are_active=others_are_writing))
         return json_reply(schema.DeletionReply(part.deleted, part.kept, part.following))
 
     async def _operate(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
@@ -241,7 +257,7 @@ class KeyValueRoutes:
         if len(body) > SHORT_BODY_BYTES:
             await self._turns.take(len(body))
         data = self._encoded(scope, body, repeat_key)
-        self._check_expectation(scope, options.expect)
+        self._apply_expectation(scope, options.expect)
         return written_reply(await self._write(scope, data, options.timeout_s), repeat_key)
 
     def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
@@ -258,7 +274,7 @@ class KeyValueRoutes:
             data = encode_operations(operations, repeat_key)
         except ValueError as error:
             raise malformed(str(error)) from error
-        self._check_expectation(scope, request.expect)
+        self._apply_expectation(scope, request.expect)
         return data
 
     def _write_options(self, scope: Scope) -> _WriteOptions:
@@ -276,8 +292,11 @@ class KeyValueRoutes:
         elif state.headers.x_raft_node is None:  # a request that names its node is meant for no other node
             state.forwards = self._context.node.forwards_writes
 
-    def _check_expectation(self, scope: Scope, expect: schema.ExpectBody | None) -> None:
-        """Check an expectation about this node. It says nothing about another node, so its write is not forwarded."""
+    def _apply_expectation(self, scope: Scope, expect: schema.ExpectBody | None) -> None:
+        """Check the request's expectation, if it has one, and keep its write from being forwarded.
+
+        The expectation was checked only against this node's state, so no other node may carry out the write.
+        """
         if expect is not None:
             self._context.check_expectation(expect)
             state_of(scope).forwards = False
@@ -286,7 +305,7 @@ class KeyValueRoutes:
         self,
         scope: Scope,
         key: bytes,
-        wanted: Preconditions | None,
+        preconditions: Preconditions | None,
         timeout_s: float,
         repeat_key: bytes | None,
         encode: Callable[[Condition | None], bytes],
@@ -300,22 +319,23 @@ class KeyValueRoutes:
         Raises:
             ProblemError: A precondition does not hold, or the key keeps changing.
         """
-        condition = None if wanted is None else wanted.as_condition()
-        if wanted is None or condition is not None:
+        condition = None if preconditions is None else preconditions.as_condition()
+        if preconditions is None or condition is not None:
             return await self._write(scope, encode(condition), timeout_s)
         if repeat_key is not None:
             hint = "name one revision in If-Match, or use If-None-Match: *"
             raise malformed("a request with an Idempotency-Key can have only a single condition", hint)
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
-        self._context.raft()  # a stopped engine has no store
+        self._context.raft()  # raises if the engine is stopped, because its store is then closed
         store = self._context.node.store
         await fetch(store, key)
-        found = store.get(key)
-        revision = None if found is None else found[1]
+        item = store.get(key)
+        revision = None if item is None else item[1]
         while now() < deadline:
-            is_allowed = wanted.allow(revision)
+            is_allowed = preconditions.allow(revision)
             unchanged = Condition(revision=revision, absent=revision is None)
+            # The local read may be stale. So before a refusal, an entry that only checks the revision confirms it.
             data = encode(unchanged) if is_allowed else encode_operations([Check(key, revision)])
             outcome = await self._write(scope, data, deadline - now())
             if isinstance(outcome.result, ConditionFailed):
@@ -323,7 +343,7 @@ class KeyValueRoutes:
             elif is_allowed:
                 return outcome
             else:
-                raise _precondition_failed(key, revision, wanted)
+                raise _precondition_failed(key, revision, preconditions)
         detail = "other writes kept changing the key; nothing was written"
         raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint="try again later")
 
@@ -357,14 +377,14 @@ class KeyValueRoutes:
 
     async def _get(self, scope: Scope, fields: Fields) -> Reply:
         key = _key_in_path(scope)
-        wanted = read_preconditions(fields)
+        preconditions = read_preconditions(fields)
         await self._until_readable(read_query(scope["query_string"], READ_QUERY))
         store = self._context.node.store
         await fetch(store, key)
-        found = store.get(key)
-        if found is None:
+        item = store.get(key)
+        if item is None:
             check_absence_is_proved(store)
-        return found_reply(found, wanted)
+        return found_reply(item, preconditions)
 
     async def _list(self, scope: Scope) -> Reply:
         query = read_query(scope["query_string"], LIST_QUERY)
@@ -419,13 +439,15 @@ async def _answered(
         raise
     finally:
         timer.cancel()
-    return not_taken(timeout_s) if outcome is None and raft.withdraw(ticket) else outcome
+    if outcome is None and raft.withdraw(ticket):  # a write that was not appended, so its outcome is known
+        return not_taken(timeout_s)
+    return outcome
 
 
-def _precondition_failed(key: bytes, revision: int | None, wanted: Preconditions) -> ProblemError:
+def _precondition_failed(key: bytes, revision: int | None, preconditions: Preconditions) -> ProblemError:
     problem = condition_failed(ConditionFailed(key, revision))
     tag = b"%d" % (revision or 0)
-    if wanted.if_match is not None and tag in wanted.if_match.weak:
+    if preconditions.if_match is not None and tag in preconditions.if_match.weak:
         problem.hint = f'a weak ETag (W/, added by compressing proxies) never matches; send If-Match: "{revision}"'
     return problem
 

@@ -148,7 +148,8 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
         rows, body["next"] = store.scan(prefix, after, limit)
         body["rows"] = [(key, b"", revision) for key, _, revision in rows]
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
-    if store.last_applied != applied:  # without writes, the measured demand may come only from the listing's own reads
+    # Pause only if clients wrote meanwhile. Otherwise the load that the pacer sees may be this listing's own reads.
+    if store.last_applied != applied:
         pacer.pause()
     return reply
 

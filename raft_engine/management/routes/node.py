@@ -154,16 +154,20 @@ async def remove_retired(call: Call, body: schema.RemoveRetiredRequest) -> Reply
 
 
 async def _retired(context: Context, *, discard: bool = False) -> list[schema.RetiredBody]:
+    """Return the retired directories, each with the reason why it must be kept, if there is one.
+
+    Until the node is a working member again, all of them are kept. `discard` overrides only this reason.
+    """
     found = await context.node.retired()
     metrics = metrics_of(context.node)
-    needed = None
+    why_all_needed = None
     if metrics.recovery is not None:
-        needed = "the node has not caught up, so its wipe may still be undone"
+        why_all_needed = "the node has not caught up, so its wipe may still be undone"
     elif metrics.leader is None or not metrics.committed_membership.membership.is_member(metrics.me):
-        needed = "the node is not a running member with a leader"
+        why_all_needed = "the node is not a running member with a leader"
     if discard:
         return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept) for one in found]
-    return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept or needed) for one in found]
+    return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept or why_all_needed) for one in found]
 
 
 def _check_confirmation(context: Context, node_id: int, cluster_name: str) -> None:

@@ -189,12 +189,12 @@ def _tls(tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], page: _Pag
     # Of two intermediates with the same subject, the one that expires first is written last, and so
     # is kept.
     intermediates = {one.subject: one for one in sorted(path.intermediates, key=lambda one: -one.not_after)}
-    known = [("own", NOBODY, path.own)]
-    known += [("intermediate", NOBODY, one) for one in intermediates.values()]
+    in_use = [("own", NOBODY, path.own)]
+    in_use += [("intermediate", NOBODY, one) for one in intermediates.values()]
     if path.authority is not None:
-        known.append(("ca", NOBODY, path.authority))
-    known += [("peer", node_id, one) for node_id, one in tls.certificates_of(members).items()]
-    labelled = [({"which": which, "node": node, "subject": one.subject}, one) for which, node, one in known]
+        in_use.append(("ca", NOBODY, path.authority))
+    in_use += [("peer", node_id, one) for node_id, one in tls.certificates_of(members).items()]
+    labelled = [({"which": which, "node": node, "subject": one.subject}, one) for which, node, one in in_use]
     text = "When a certificate in use expires, as a Unix time. `which`: own, intermediate, ca or peer."
     page.gauges("raft_tls_not_after_seconds", text, [(labels, one.not_after) for labels, one in labelled])
     text = "When a certificate should be renewed: 30 days before expiry or at 75% of its lifetime, whichever is later."

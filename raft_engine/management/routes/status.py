@@ -85,6 +85,13 @@ async def status(call: Call) -> Reply:
 
 
 def _known_etag(call: Call) -> str | None:
+    """Return the tag of the status that the client already has, from `since` or If-None-Match.
+
+    The result is None if the client names no status, and "" if If-None-Match names only outdated ones.
+
+    Raises:
+        ProblemError: If-Match does not name the present status.
+    """
     since = call.query.get("since")
     if since is not None:
         return parse_text(since, "since").removeprefix("W/").strip('"')
@@ -97,7 +104,6 @@ def _known_etag(call: Call) -> str | None:
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=((b"etag", b'"%b"' % present.encode()),))
     if wanted.if_none_match is None:
         return None
-    # empty: the client has an earlier status
     return "" if wanted.none_match(present.encode()) else present
 
 

@@ -129,10 +129,10 @@ async def init(call: Call, body: schema.InitRequest) -> Reply:
             await context.node.member.abort_init()
             return acted(call, "init", {"abort": True}, TriggerOutcome(True, True, "the preparation was discarded"))
         await context.node.member.init(members)
-    led = await context.wait_until(lambda metrics: metrics.leader is not None, call.wait_s)
-    detail = "the cluster has a leader" if led else "the cluster is initialised; no leader is known yet"
+    has_leader = await context.wait_until(lambda metrics: metrics.leader is not None, call.wait_s)
+    detail = "the cluster has a leader" if has_leader else "the cluster is initialised; no leader is known yet"
     requested: dict[str, object] = {"members": sorted(members)}
-    return acted(call, "init", requested, TriggerOutcome(True, led, detail, dict(requested)))
+    return acted(call, "init", requested, TriggerOutcome(True, has_leader, detail, dict(requested)))
 
 
 @routes.action(
@@ -154,6 +154,6 @@ async def runtime_config(call: Call, body: schema.RuntimeConfigRequest) -> Reply
     wanted: RuntimeFlags = msgspec.structs.replace(before, **requested)
     if wanted != before:
         raft.set_runtime_flags(wanted)
-    seen = await context.wait_until(lambda metrics: metrics.runtime_flags == wanted, call.wait_s)
+    is_observed = await context.wait_until(lambda metrics: metrics.runtime_flags == wanted, call.wait_s)
     effective: dict[str, object] = msgspec.structs.asdict(runtime_config_body(raft.metrics().runtime_flags))
-    return acted(call, "runtime_config", requested, TriggerOutcome(wanted != before, seen, "", effective))
+    return acted(call, "runtime_config", requested, TriggerOutcome(wanted != before, is_observed, "", effective))
