@@ -140,8 +140,9 @@ def _decoded(data: bytes, encoding: str, name: str) -> str:
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        column = error.start - data.rfind(b"\n", 0, error.start)
+        readable = data[: error.start].decode(encoding)
+        line = readable.count("\n") + 1
+        column = len(readable) - readable.rfind("\n")
         wrong = f"{name}, line {line}, character {column}: byte 0x{data[error.start]:02x} is not {encoding.upper()}"
         guess = " (Windows-1252 or Latin-1?)" if encoding == "utf-8" else ""
         raise UnreadableTextError(f"{wrong}{guess}", "save the file as UTF-8") from error

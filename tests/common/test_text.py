@@ -96,3 +96,10 @@ def test_a_markdown_fence_is_named():
     with pytest.raises(UnreadableTextError, match=r"node\.toml has a Markdown fence in line 1") as error:
         parse_toml("```toml\na = 1\n```\n", "node.toml")
     assert error.value.hint == "remove the lines with ```"
+
+
+@pytest.mark.parametrize(("encoding", "invalid"), [("utf-8", b"\xfc"), ("utf-16-le", b"\x00\xdc")])
+def test_the_position_of_an_invalid_byte_counts_characters(encoding, invalid):
+    data = "\ufeff\u010a = 1\n# größe".encode(encoding) + invalid
+    with pytest.raises(UnreadableTextError, match="line 2, character 8:"):
+        decode(data, "node.toml")
