@@ -286,8 +286,14 @@ class Node:
 
     async def close(self) -> None:
         """Hand over leadership, and stop the engine and the rest of the node. Every waiting call is answered."""
-        await self.member.hand_over()  # while the host can still forward the writes that a transfer holds
-        await self._host.prepare_stop()
+        try:
+            await self.member.hand_over()  # while the host can still forward the writes that a transfer holds
+            await self._host.prepare_stop()
+        finally:  # these steps are optional, so their failure or cancellation must not leave the node running
+            await self._release()
+
+    async def _release(self) -> None:
+        """Stop the engine and the endpoint, and unlock the data directory."""
         for watch in self._watches:
             watch.cancel()
         self._host.begin_closing()
