@@ -351,12 +351,16 @@ class Node:
 
     def _audit_events_of(self, raft: Raft) -> None:
         """Write the elections and membership changes that an engine sees to the audit log."""
-        last_membership_index = raft.metrics().membership.log_id.index
+        last_change = raft.metrics().membership.log_id
 
         def record(event: str, facts: dict[str, object]) -> None:
-            # The changes of members in the log are committed again after every start.
+            # The changes of members in the log are committed again after every start. A later leader may
+            # replace the last one at the same or a lower index, and only the term shows that such a change is new.
             index = facts.get("index")
-            is_replayed = isinstance(index, int) and index <= last_membership_index
+            term = facts.get("term")
+            is_replayed = (
+                isinstance(index, int) and isinstance(term, int) and index <= last_change.index and term <= last_change.term
+            )
             if not is_replayed:
                 self.audit.note(event, cluster_id=self.cluster_id or None, **facts)
 
