@@ -1,8 +1,8 @@
-"""A no-op entry that enough voters hold without counting certain nodes.
+"""Barriers: no-op entries that prove that the cluster can lose the data of certain nodes.
 
-When n - q + 1 voters other than the excluded nodes hold an entry of this leader's term, every later
-leader has this entry and all before it, even if the excluded nodes lose everything they stored
-(quorum q of n voters).
+Take n voters with a quorum of q. Once n - q + 1 voters other than the excluded nodes hold an entry of
+this leader's term, every later leader has this entry and all before it. That is true even if the
+excluded nodes lose everything that they stored.
 Source: docs/internals/design.md; spec/RejoinKept.tla.
 """
 

@@ -2,11 +2,16 @@
 
 Commands start in the order given. Commands of one kind also finish in that order; across kinds,
 completions come in any order. The core keeps whatever depends on a completion until the event that
-reports the completion. Two messages may be delayed. An `AppendRequest` that wants no answer is held
-until the next tick, and dropped when a later request carries the same information.
-`ReplicateEntries` for a target that the quorum does not wait for are joined
-(`runtime/replication_linger.py`). Entries are readable once their `AppendEntries` has started, and
-durable only when `LogIoFlushed` reports them. `upto` is inclusive, `after` is exclusive.
+reports the completion. Entries are readable once their `AppendEntries` has started, and durable only
+when `LogIoFlushed` reports them. `upto` is inclusive, `after` is exclusive.
+
+The runtime may delay two kinds of message:
+
+- An `AppendRequest` that wants no answer is held until the next tick. It is dropped if a later
+  request carries the same information.
+- Several `ReplicateEntries` with `may_wait` for the same target are joined into one
+  (`runtime/replication_linger.py`).
+
 Source: openraft `engine/command.rs`.
 """
 

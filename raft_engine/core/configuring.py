@@ -69,7 +69,8 @@ def _change(old: Membership, stored: StoredMembership) -> dict[str, object]:
     """Describe a completed membership change. `old` may be the joint configuration of that change."""
     new = stored.membership
     before = {**old.learners, **old.configs[0]}
-    now = {**new.learners, **new.configs[0]}
+    after = {**new.learners, **new.configs[0]}
+    kept = sorted(before.keys() & after.keys())
     return {
         "term": stored.log_id.term,
         "index": stored.log_id.index,
@@ -78,8 +79,8 @@ def _change(old: Membership, stored: StoredMembership) -> dict[str, object]:
         "learners": sorted(new.learners),
         "voters_before": sorted(old.configs[0]),
         "learners_before": sorted(set(before) - set(old.configs[0])),
-        "moved": [node for node in sorted(now) if node in before and old.nodes.get(node) != new.nodes.get(node)],
-        "readmitted": [node for node in sorted(now) if before.get(node, now[node]) != now[node]],
+        "moved": [node for node in kept if old.nodes.get(node) != new.nodes.get(node)],
+        "readmitted": [node for node in kept if before[node] != after[node]],  # it has another incarnation
     }
 
 

@@ -2,9 +2,11 @@
 
 The copy may lack votes that were granted and entries that were acknowledged after the copy was
 taken. A candidate that got such a vote has been in that term; an entry that such an acknowledgement
-helped to commit is held by another voter. So after its start the node asks all other voters in one
-round. When their answers suffice, it asks once more and claims its place. Only the answers to this
-second round count. The model is spec/Copies.tla.
+helped to commit is held by another voter. So after its start the node asks all other voters, in
+rounds, until their answers are sufficient. The model is spec/Copies.tla.
+
+A *boot* is one start of a node on its directory, and the *lineage* lists the directory's latest boots,
+newest first. They tell a copy from its original.
 
 The answers are sufficient when all of the following hold in one round of questions:
 
@@ -30,9 +32,9 @@ the answers to the claim, not the answers from earlier rounds. Learners are noti
 they may become voters.
 
 The node then takes the highest term among the answers, and treats its vote in that term as used. It
-recovers up to the highest log end among the answers, as after a planned wipe. Meanwhile it votes only for candidates that hold that
-entry. The node neither campaigns nor serves reads until its own log holds either that entry or a
-committed entry of a later term.
+recovers up to the highest log end among the answers, as after a planned wipe. Meanwhile it votes
+only for candidates that hold that entry. The node neither campaigns nor serves reads until its own
+log holds either that entry or a committed entry of a later term.
 
 There are three special cases:
 
@@ -63,6 +65,7 @@ from raft_engine.types.membership import Membership, StoredMembership
 from raft_engine.types.vote import Vote
 
 RECOVERS = "its data directory was copied"
+"""The reason that is stored with the recovery of a copy."""
 Known = tuple[StoredMembership, StoredMembership]
 """The newest configuration that is known to be committed, and the newest configuration of all."""
 
@@ -106,8 +109,10 @@ def _in_force(known: Known, answers: Mapping[PeerId, Recollection]) -> list[Memb
 
 
 def _is_replaced(me: PeerId, in_force: Sequence[Membership]) -> bool:
-    """Return whether another incarnation of this node is permanently a member. Its membership must
-    be committed, and not undone by a later configuration.
+    """Return whether another incarnation has taken this node's place for good.
+
+    That is so if the committed configuration has a voter with this node's id, but neither that
+    configuration nor a later one names this incarnation.
     """
     committed = in_force[0]
     final = committed.configs[-1] if committed.configs else {}
@@ -181,8 +186,10 @@ def _what_is_missing(
 
 
 def _trusted(was_running: bool) -> set[str]:
-    """Return which kinds of copy an answering node may itself run on. A directory that was only
-    moved has lost nothing.
+    """Return the values of `Recollection.copied` with which an answer counts.
+
+    "" means that the answering node is on no copy. "moved" means that its directory was copied
+    after a clean stop, and so has lost nothing.
     """
     return {""} if was_running else {"", "moved"}
 

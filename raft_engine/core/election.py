@@ -29,6 +29,7 @@ Rules:
 11. While the target of a transfer stores its own vote, it repeats its requests, which restarts the timers of
     its voters. Otherwise voters with quicker disks would elect one of themselves. It does so only for as long
     as its disk can be expected to need, so a disk that hangs delays no election.
+
 A restarted leader does not resume its term: entries that it sent before they were durable here may
 exist on other nodes.
 Source: Raft paper 5.2, 5.4; dissertation 4.2.3, 9.6; openraft `engine/engine_impl.rs`.
@@ -58,9 +59,9 @@ REMOVED_FACTOR = 100
 OWN_VOTE_WRITES = 3
 """Storing a vote is expected to take at most this many times as long as the last write of the log."""
 FIRST_ASKS = 4
-"""How often a candidate repeats its requests in the first heartbeat interval while leases cause
-refusals. Followers received the last heartbeat of a dead leader within one such interval, mostly at
-nearly the same moment."""
+"""How often a candidate repeats its requests in its first heartbeat interval, if voters refuse
+because of a lease. The leases of a dead leader end within one such interval, and mostly at nearly
+the same moment."""
 
 # -- campaigning -----------------------------------------------------------------------------------
 
@@ -91,11 +92,18 @@ def why_not_campaign(state: RaftState) -> Refusal | None:
 def campaign(
     state: RaftState, now: Millis, out: Outbox, *, pre_vote: bool, transfer: bool = False, requested: bool = False
 ) -> None:
-    """Start a round. The caller has checked `why_not_campaign`."""
+    """Start a round. The caller has checked `why_not_campaign`.
+
+    Args:
+        pre_vote: Whether only to ask if the voters would grant their votes.
+        transfer: Whether the leader has asked this node to take over. Voters then ignore its lease.
+        requested: Whether an operator has asked for the election.
+    """
     assert state.leader is None
     term = Term(max(state.term, state.refused_term) + 1)
     timeout = state.election_timeout() if pre_vote else election_backoff.round_timeout(state)
-    # In a transfer, distant voters should not cost a second term. Without connections, there is no answer to wait for.
+    # A transfer gets more time, so that distant voters can answer before a second term is needed.
+    # If no quorum is connected, more time would not help.
     if transfer and has_quorum(state.membership.configs, state.connected | {state.me}):
         timeout += state.config.election_timeout_max_ms
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
@@ -105,6 +113,7 @@ def campaign(
         candidate.granted.add(state.me)
     else:
         if not transfer and lease_holds(state, now):
+            # This node's own vote would break its promise to the leader, so the round waits for the lease to end.
             candidate.ask_at = state.promised_until
             candidate.deadline = candidate.ask_at + election_backoff.round_timeout(state)
         state.outgoing_leader = state.known_leader if transfer else None
@@ -279,6 +288,7 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
 
 
 def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+    """Count the answers so far, and then win the round, lose it, or plan to ask again."""
     if not candidate.pre_vote and not candidate.leadership_transfer and lease_holds(state, now):
         return  # this node is the only voter of the next configuration, but the removed leader may still serve reads
     configs = state.membership.configs
@@ -341,6 +351,7 @@ def _cause(state: RaftState, candidate: CandidateState) -> str:
 
 
 def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+    """Become the leader of the candidate's term, and append that term's first entry."""
     state.candidate = state.outgoing_leader = None
     state.vote = Vote(candidate.term, state.me.node_id, committed=True)
     state.known_leader = state.me.node_id

@@ -3,9 +3,10 @@
 Rules:
 1. The election timer stands still while the node writes its own vote. The next round would only wait
    behind that write.
-2. If a round's answer or winner is heard after the node has given that round up, later rounds last twice
-   as long, up to a bound. So they do after the node has yielded to a rival (`election`). Silence doubles
-   nothing, so an outage does not delay the next election.
+2. Later rounds last twice as long, up to a bound, if a round turns out to have been too short. That
+   is so if an answer or the winner is heard after the node has given the round up, or if the node
+   has yielded to a rival (`election`, rule 10). Silence doubles nothing, so an outage does not delay
+   the next election.
 3. The longer timeout applies to a round of votes, for its candidate and after a grant. Leases,
    pre-votes and the wait for a leader's heartbeat use only the configured timeouts.
 4. Rounds are short again once a new leader has committed an entry, or the node is not connected to a quorum.

@@ -7,8 +7,11 @@
 
 The Engine holds no rule. For each event it calls the affected rules in order; a lower layer never
 calls a higher layer. Actions that need a durable write wait in `RaftState.pending_io`, and are
-executed here when the write is durable. Frequent events are recognised by `type(…) is`: an
-`isinstance` that fails asks the metaclass of the struct, which takes several times as long.
+executed here when the write is durable.
+
+Two habits here serve speed alone. Frequent events are recognised by `type(…) is`, because an
+`isinstance` that fails asks the metaclass of the struct, which takes several times as long. And a
+rule is often called only if a cheap test shows that something waits for it.
 Source: openraft `engine/mod.rs`; etcd `raft.go` (`Step`, `Ready`).
 """
 
@@ -327,9 +330,7 @@ class Engine:
             assert_never(message)
 
     def _after_answer(self, now: Millis) -> None:
-        """Serve the requests that wait for progress of a target. Mostly there are none, and no rule
-        is called.
-        """
+        """Serve the requests that wait for the progress of a target, which has just answered."""
         state = self.state
         out = self._out
         leader = state.leader

@@ -97,8 +97,10 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 class SnapshotBuilt(msgspec.Struct, frozen=True):
-    """A snapshot is durable. If there is no snapshot, the state machine deferred it, or failed with
-    `failure`.
+    """A build has ended, and the snapshot `meta` is durable.
+
+    If `meta` is None, no snapshot was built. Then `failure` has the error, or is empty if the state
+    machine has deferred the snapshot.
     """
 
     meta: SnapshotMeta | None
@@ -125,7 +127,10 @@ class SnapshotInstalled(msgspec.Struct, frozen=True):
 
 
 class SnapshotOpened(msgspec.Struct, frozen=True):
-    """The applied state is ready to be sent to `target` as `meta`, in place of a point."""
+    """The applied state is ready to be sent to `target` as the snapshot `meta`.
+
+    This happens if the newest snapshot is a point, which has no data of its own that could be sent.
+    """
 
     target: PeerId
     meta: SnapshotMeta
@@ -211,7 +216,9 @@ class HeartbeatRequested(msgspec.Struct, frozen=True):
 
 
 class SnapshotRequested(msgspec.Struct, frozen=True):
-    """A request for a snapshot. With `is_lost`, the store no longer has the newest one."""
+    """A request for a snapshot. `is_lost` means that the snapshot store has lost the newest
+    snapshot, so one is built even if nothing was applied since.
+    """
 
     ticket: Ticket
     wait_ms: Millis
@@ -242,7 +249,7 @@ class TransferLeaderRequested(msgspec.Struct, frozen=True):
 
 
 class StepDownRequested(msgspec.Struct, frozen=True):
-    """Make a leader step down that a committed configuration has removed."""
+    """Make the leader step down, provided that a committed configuration has removed it."""
 
     ticket: Ticket
     expect: Expectation = NOTHING_EXPECTED

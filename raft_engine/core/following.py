@@ -72,15 +72,17 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
             accepted=False,
             matching=BEFORE_LOG,
             conflict=prev,
+            # This tells the leader where the two logs may still agree.
             last=state.log.last_at_or_below(prev.index, prev.term),
         )
         if request.check:
+            # The leader says that this node has acknowledged `prev` (rule 5).
             recover_upto(state, prev, "its log lacks entries that it had acknowledged", out)
             state.when_flushed(SendWhenFlushed(sender, conflict))
         else:
             _answer(state, sender, conflict, out)
         return
-    matching = _take(state, sender, request, out)
+    matching = _append_new_entries(state, sender, request, out)
     if request.committed > state.committed:
         commit_upto(state, min(request.committed, matching.index), out)
     if not request.wants_answer:
@@ -113,15 +115,15 @@ def _follow(state: RaftState, sender: PeerId, vote: Vote, now: Millis, out: Outb
     return True
 
 
-def _take(state: RaftState, sender: PeerId, request: AppendRequest, out: Outbox) -> LogId:
+def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest, out: Outbox) -> LogId:
     """Append the new entries, and return the last id that the request has confirmed."""
     entries = request.entries
     if not entries:
         return request.prev if request.prev.index >= state.log.purged.index else state.log.purged
-    follows = entries[0].index == state.log.last.index + 1
-    new = entries if follows else _new_entries(state, entries)
+    continues_log = entries[0].index == state.log.last.index + 1
+    new = entries if continues_log else _new_entries(state, entries)
     if new:
-        if state.led_upto.index:
+        if state.led_upto.index:  # this process has been a leader
             check_own_entries(state, sender, new[0].log_id)
         before = new[0].index - 1
         if before < state.log.last.index:
@@ -155,7 +157,10 @@ def _truncate(state: RaftState, after: int, out: Outbox) -> None:
 
 
 def _forget_flushes(state: RaftState, after: int) -> None:
-    """Limit pending flush reports to the entries that still exist."""
+    """Limit the pending `EntriesFlushed` to `after`, because later entries have been dropped.
+
+    Otherwise the flush of the dropped entries would make their replacements count as durable.
+    """
     for position, (io_id, action) in enumerate(state.pending_io):
         if isinstance(action, EntriesFlushed) and action.upto > after:
             state.pending_io[position] = (io_id, EntriesFlushed(after))
@@ -217,6 +222,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
         out.push(ResetLog(state.next_io(), upto))
         answer_truncated_writes(state, 0, f"a snapshot up to entry {upto.index} replaced the log", out)
     answer_covered_writes(state, upto, out)
+    # Everything up to the end of the snapshot is now durable, committed, applied and purged.
     state.snapshot = meta
     state.applied = max(state.applied, upto)
     state.apply_submitted = max(state.apply_submitted, upto.index)
@@ -227,6 +233,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
     state.snapshot_tried = max(state.snapshot_tried, upto.index)
     state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)
     state.when_flushed(PurgeFlushed(upto))
+    # The snapshot's configuration replaces those of the entries that it covers.
     later = [stored for stored in state.memberships if stored.log_id.index > upto.index]
     state.memberships = [meta.membership, *later]
     set_peers(state, out)

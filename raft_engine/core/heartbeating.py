@@ -58,5 +58,5 @@ def _acked(leader: LeaderState, waiter: PendingHeartbeat) -> TriggerOutcome:
     acked = sorted(item.peer.node_id for item in leader.progress.values() if item.acked_round >= waiter.round)
     silent = sorted(item.peer.node_id for item in leader.progress.values() if item.acked_round < waiter.round)
     detail = f"answered by {node_list(acked)}" + (f", not by {node_list(silent)}" if silent else "")
-    seen = bool(acked) or not silent
-    return TriggerOutcome(True, seen, detail, {"acked_by": acked, "not_acked_by": silent})
+    is_observed = bool(acked) or not silent  # some target has answered, or there is no target
+    return TriggerOutcome(True, is_observed, detail, {"acked_by": acked, "not_acked_by": silent})

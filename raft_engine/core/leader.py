@@ -68,14 +68,16 @@ class Transfer:
     started_at: Millis
     deadline: Millis
     requested: bool = False
+    """Whether the target has been asked to campaign. Until then it is catching up."""
     is_named: bool = True
     """Whether an operator chose the target. Otherwise `succession` did."""
 
 
 @dataclass(slots=True)
 class LeaderState:
-    """Invariant: `progress` has exactly the members of the effective configuration other than this
-    node.
+    """What a node knows only while it leads.
+
+    Invariant: `progress` has exactly the members of the effective configuration other than this node.
     Invariant: `voter_sets` has the voters of each voter set of that configuration.
     """
 
@@ -91,11 +93,13 @@ class LeaderState:
     its progress."""
     is_settled: bool = False
     """Whether the membership needs no further step (`membership_change.on_progress`). Invariant:
-    true only if `find_settled` returns true.
+    true only if `needs_no_membership_step` returns true.
     """
     round: int = 0
+    """The number of the newest round of heartbeats. Requests carry the number, and answers repeat it."""
     round_sent_at: dict[int, Millis] = field(default_factory=dict)
     reads: list[PendingRead] = field(default_factory=list)
+    """Reads whose round has been sent."""
     waiting_reads: list[tuple[int, PeerId | None]] = field(default_factory=list)
     """Reads that wait for the next round: (number, requester)."""
     heartbeats: list[PendingHeartbeat] = field(default_factory=list)
@@ -109,18 +113,20 @@ class LeaderState:
     has_no_successor: bool = False
     """This leader is damaged, and no fitter voter is ready to take over."""
     probe_index: int = 0
-    """The entry with which this stalled leader has last tested the other disks, at `probed_at`."""
+    """The index of the last probe, a blank entry that tests whether the other disks work (`stalling`)."""
     probed_at: Millis = NEVER
     removed_at: Millis | None = None
     """When this leader first found that a committed configuration has removed it as a voter."""
     held_writes: list[ClientWrite] = field(default_factory=list)
+    """Writes that wait for the end of `transfer`."""
     unapplied: deque[tuple[int, int]] = field(default_factory=deque)
     """(last index, bytes) of each appended batch that is not applied here."""
     unapplied_bytes: int = 0
     waits: EntryWaits = field(default_factory=EntryWaits)
+    """Measures how long entries wait for each member. It is sampled again at `next_sample`."""
     next_sample: Millis = 0.0
 
-    def find_settled(self, membership: Membership, me: PeerId) -> bool:
+    def needs_no_membership_step(self, membership: Membership, me: PeerId) -> bool:
         """Return whether `me` is a voter of a single voter set, there are no learners, and no node
         returned as another incarnation.
         """

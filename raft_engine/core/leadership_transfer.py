@@ -11,8 +11,9 @@ Rules:
    leader, which holds those requests too.
 5. The target has one election timeout to catch up. A slow disk or link may need longer for the entries
    in flight, so each answer renews that time, up to `stall_timeout_ms` in all.
-6. Once it is asked, the target has another election timeout and a round trip. A write appended while
-   its requests for votes are under way would make it lose, and its new term would depose the leader.
+6. Once the target is asked to campaign, it has another election timeout and a round trip. Writes stay
+   held that long. A write appended during the campaign would make the target lose, and the target's
+   new term would still depose the leader.
 7. If no node takes over in time, the leader serves requests again and reports the failure. In this
    term it serves no more reads by lease, as the target may still be elected without regard to leases.
 Source: dissertation 3.10; openraft `engine/handler/leader_handler/`, issues 1747, 1805, 2088 for
@@ -101,7 +102,7 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
 
 
 def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Ask the target to campaign once it holds every entry, and until then give it time."""
+    """Ask the target to campaign if it holds every entry. Otherwise extend its time to catch up (rule 5)."""
     leader = state.leader
     if leader is None or leader.transfer is None or leader.transfer.requested:
         return
@@ -167,6 +168,7 @@ def _give_up(
     hint: str = "",
     extra: dict[str, object] | None = None,
 ) -> None:
+    """End the transfer as failed, answer its caller, and append the held writes."""
     leader = state.leader
     assert leader is not None
     assert leader.transfer is not None
@@ -222,6 +224,7 @@ def on_transfer_request(state: RaftState, sender: PeerId, request: TransferReque
 
 
 def _why_not_take_over(state: RaftState, sender: PeerId, request: TransferRequest) -> str:
+    """Return in one word why this node refuses to campaign, or "" if it agrees."""
     if request.vote.term != state.term or state.known_leader != sender.node_id or state.leader is not None:
         return "vote"
     refusal = why_not_campaign(state)

@@ -19,7 +19,13 @@ from raft_engine.types.log_id import LogId
 
 
 class LogIdList:
-    """The ids of the entries after `purged` up to `last`. For `stretches`, see `LogSizes`."""
+    """The ids of the entries after `purged` up to `last`.
+
+    Args:
+        runs: For each run, its first index, its term and its leader. They are kept in three
+            parallel lists.
+        stretches: The sizes of the log's parts, as `LogSizes` takes them.
+    """
 
     __slots__ = ("_first", "_nodes", "_terms", "last", "purged", "sizes")
 

@@ -26,7 +26,8 @@ def bytes_of(entries: Sequence[Entry]) -> int:
 class LogSizes:
     """The running size of the log, which does not decrease when entries are purged.
 
-    The entries after `index` have `total - total_at(index)` bytes.
+    The entries after `index` have `total - total_at(index)` bytes. Consecutive entries are grouped
+    into *steps* of about `STEP_BYTES`, and the running size is known only at the end of each step.
 
     Args:
         stretches: Consecutive parts of the log, each as its last index and its size in bytes.
@@ -39,15 +40,16 @@ class LogSizes:
         self._purged = 0
         """The value of `total` at the purge point."""
         self._last: list[int] = []
+        """The last index of each step."""
         self._upto: list[int] = []
-        """The value of `total` after the entry at the same position in `_last`."""
+        """The value of `total` at the end of each step."""
         for last, size in stretches:
             self.total += size
             self._last.append(last)
             self._upto.append(self.total)
 
     def add(self, last: int, size: int) -> None:
-        """Add entries that end at `last`."""
+        """Add `size` bytes of entries that end at `last`, to the last step if they fit into it."""
         self.total += size
         upto = self._upto
         before_last_step = upto[-2] if len(upto) > 1 else self._purged

@@ -107,7 +107,10 @@ def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequeste
     if event.retain:
         learners |= {removed: before[removed] for removed in before.keys() - voters.keys()}
     gone = event.remove_learners | event.remove_members
-    learners = {node: its for node, its in learners.items() if voters.get(node) != its and node not in gone}
+    # An incarnation that is to be a voter is no longer a learner.
+    learners = {
+        node: incarnation for node, incarnation in learners.items() if voters.get(node) != incarnation and node not in gone
+    }
     configs = (voters,) if voters == before else (before, voters)
     return _membership(configs, learners, nodes | event.set_addresses)
 
@@ -136,7 +139,9 @@ def _voter_set(
         return Refusal(RefusalCode.EMPTY_MEMBERSHIP, "a cluster needs at least one voter", state.me.node_id)
     result: VoterSet = {}
     for node_id in sorted(wanted):
-        incarnation = (learners.get(node_id) if node_id in named else None) or voters.get(node_id)
+        # Only a request that names the node replaces a voter's incarnation by the learner's.
+        requested = learners.get(node_id) if node_id in named else None
+        incarnation = requested or voters.get(node_id)
         if incarnation is None:
             refusal = _not_found(state, node_id, "a learner or voter")
             return Refusal(RefusalCode.LEARNER_NOT_FOUND, refusal.detail, refusal.leader, hint="add it as a learner first")
@@ -218,7 +223,7 @@ def _answer(state: RaftState, leader: LeaderState, out: Outbox) -> None:
 
 
 def _caught_up(state: RaftState, leader: LeaderState, learners: dict[PeerId, NodeAddress]) -> bool:
-    """Return whether `learners` are at line rate (openraft `replication_lag_threshold`)."""
+    """Return whether all `learners` that are still members have caught up."""
     targets = [leader.progress[peer] for peer in learners if peer in leader.progress]
     return all(is_at_line_rate(state, progress) for progress in targets)
 
@@ -226,8 +231,8 @@ def _caught_up(state: RaftState, leader: LeaderState, learners: dict[PeerId, Nod
 def is_at_line_rate(state: RaftState, progress: Progress) -> bool:
     """Return whether a target holds the effective configuration and lacks few other entries."""
     lag = state.log.last.index - progress.matching
-    known = progress.matching >= state.effective.log_id.index
-    return progress.mode is Mode.REPLICATE and known and lag <= state.config.replication_lag_threshold
+    has_configuration = progress.matching >= state.effective.log_id.index
+    return progress.mode is Mode.REPLICATE and has_configuration and lag <= state.config.replication_lag_threshold
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
@@ -247,6 +252,7 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
 
 
 def _effective(state: RaftState) -> dict[str, object]:
+    """Describe the effective configuration for `TriggerOutcome.effective`."""
     membership = state.membership
     return {
         "voters": membership.voter_ids(),
@@ -269,7 +275,7 @@ def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, ou
     if leader.removed_at is None:
         leader.removed_at = now
     wait_ms = state.config.removed_leader_step_down_ms
-    if wait_ms < 0 or now < leader.removed_at + wait_ms:
+    if wait_ms < 0 or now < leader.removed_at + wait_ms:  # a negative setting means "only on request"
         return
     transfer = leader.transfer
     if transfer is None:
@@ -309,13 +315,16 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
     The configuration itself shows that a re-admission has begun, so any later leader completes the
     re-admission.
     """
+    # The second step: a learner that has the id of a voter, and has caught up, takes that voter's place.
     for node_id, incarnation in sorted(membership.learners.items()):
         target = leader.progress.get(PeerId(node_id, incarnation))
         if node_id in membership.configs[-1] and target is not None and is_at_line_rate(state, target):
-            learners = {other: its for other, its in membership.learners.items() if other != node_id}
+            learners = dict(membership.learners)
+            del learners[node_id]
             voters = membership.configs[-1] | {node_id: incarnation}
             _append(state, _membership((membership.configs[-1], voters), learners, membership.nodes), now, out)
             return
+    # The first step: a new incarnation that answers at a member's address becomes a learner.
     for progress in leader.progress.values():
         if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
             node_id = progress.peer.node_id

@@ -30,7 +30,7 @@ from raft_engine.types.outcomes import RefusalCode
 
 
 def is_heard(state: RaftState, sender: PeerId) -> bool:
-    """Return whether messages of `sender` are processed. Called only while a node is excluded."""
+    """Return whether messages of `sender` are processed, which they are unless either node is excluded."""
     return sender not in state.excluded and state.me not in state.excluded
 
 
@@ -69,10 +69,10 @@ def end_recovery(state: RaftState, out: Outbox) -> None:
     if recovery is None:
         return
     until = recovery.until
-    covered = state.snapshot.last_log_id.index >= until.index or state.log.purged.index > until.index
+    is_in_snapshot = state.snapshot.last_log_id.index >= until.index or state.log.purged.index > until.index
     agreed = min(state.committed, state.flushed)
-    overtaken = agreed > state.log.purged.index and state.log.at(agreed).term > until.term
-    if covered or overtaken or (state.flushed >= until.index and state.log.has(until)):
+    has_committed_later_term = agreed > state.log.purged.index and state.log.at(agreed).term > until.term
+    if is_in_snapshot or has_committed_later_term or (state.flushed >= until.index and state.log.has(until)):
         state.recovery = None
         out.push(SaveHardState(state.next_io(), state.hard_state()))
         out.report("recovered", f"the log holds {until}", state.me.node_id)

@@ -5,6 +5,10 @@
     SNAPSHOT   entries that it needs are purged: a snapshot is being sent
     REVERTED   it lacks acknowledged entries without permission: it counts for no quorum
 
+A *target* is another member, to which the leader replicates. To *revert* is to lose acknowledged
+entries. A target in mode REVERTED is called *fenced*. A target is *armed* while an operator permits
+it to revert (`reverting`).
+
 A session groups requests with their answers. Whenever requests in flight become meaningless
 (connection lost, conflict, permission given), a new session begins and answers of older sessions
 are ignored.
@@ -58,6 +62,7 @@ class Progress:
     peer: PeerId
     session: int
     next: int
+    """The index of the next entry to send."""
     sent_upto: int = 0
     """The highest index of this leader's term that the target can hold. Such entries were either
     sent to the target, or already existed when this object was created.
@@ -67,12 +72,15 @@ class Progress:
     promised: int = 0
     connected: bool = False
     failure: str = ""
+    """Why the connection has last failed, or "" after a new connection."""
     inflight: deque[Inflight] = field(default_factory=deque)
     committed_sent: int = 0
+    """The highest commit index that was sent to the target."""
     acked_round: int = 0
     acked_at: Millis = NEVER
     """When the newest answered round was sent. The target has followed no other node since then."""
     heard_at: Millis | None = None
+    """When the target's last answer arrived, or None before its first answer."""
     round_trips_ms: deque[Millis] = field(default_factory=latest_durations)
     """How long the latest heartbeats took until their answers, which wait for no disk."""
     advanced_at: Millis = NEVER
@@ -80,20 +88,23 @@ class Progress:
     asked_at: Millis = NEVER
     """When the target was last asked about overdue entries (`retransmission`)."""
     armed_until: Millis | None = None
+    """When the permission to revert expires, or None if there is no permission."""
     armed_upto: int = 0
     """The value of `promised` when the permission to revert was given. The permission does not
     cover the loss of later entries.
     """
     awaits_answer: bool = False
-    """A newly connected target gets no entries before it has reported the end of its log."""
+    """Whether the target is newly connected. It gets no entries before it has reported the end of its log."""
     is_spare: bool = False
     """Whether the quorum was reached without the target's last acknowledgement."""
     replaced_by: str = ""
+    """The incarnation that answers at the target's address instead of the target, or ""."""
     is_only_replaced: bool = False
     """Whether the target is fenced only because another incarnation answered in its place."""
     rolled_back: str = ""
-    """Why the process that answers for this node must not count."""
+    """Why the target is known to run on an older copy of its data directory, or ""."""
     snapshot: SnapshotMeta | None = None
+    """The snapshot that is being sent. The target has its first `snapshot_offset` bytes."""
     snapshot_offset: int = 0
     snapshot_sent_at: Millis | None = None
     has_repeated_byte: bool = False
@@ -120,6 +131,7 @@ class Progress:
         return now < max(self.inflight[0].sent_at, self.advanced_at) + config.stall_timeout_ms
 
     def has_room(self, inflight_max: int) -> bool:
+        """Return whether another append request may be sent before the next answer."""
         if self.mode is Mode.PROBE:
             return not self.inflight
         return self.mode is Mode.REPLICATE and len(self.inflight) < inflight_max
@@ -141,12 +153,12 @@ class Progress:
             self.mode = Mode.REPLICATE
             if self.inflight:  # the rest of the probe's entries is on its way
                 self.next = self.inflight[-1].last_index + 1
-        news = matching > self.matching
-        if news:
+        has_risen = matching > self.matching
+        if has_risen:
             self.matching = matching
         self.promised = max(self.promised, matching)
         self.next = max(self.next, matching + 1)
-        return news
+        return has_risen
 
     def probe(self, session: int, next_index: int) -> None:
         """Begin a session that searches for the last common entry."""

@@ -53,10 +53,10 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     """
     covered = state.snapshot.last_log_id.index
     bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
-    surplus = state.log.sizes.end_of_surplus(covered, bytes_max)
-    wanted = covered - state.config.max_in_snapshot_log_to_keep
-    end = max(_unneeded_upto(state, wanted, now), surplus)
-    state.keeps_entries_for_targets = end < wanted
+    end_by_bytes = state.log.sizes.end_of_surplus(covered, bytes_max)
+    end_by_count = covered - state.config.max_in_snapshot_log_to_keep
+    end = max(_unneeded_upto(state, end_by_count, now), end_by_bytes)
+    state.keeps_entries_for_targets = end < end_by_count
     if end >= state.purge_upto.index + state.config.purge_batch_size:
         _schedule(state, end)
     resume(state, out)
@@ -70,7 +70,7 @@ def release_kept_entries(state: RaftState, now: Millis, out: Outbox) -> None:
 
 
 def _unneeded_upto(state: RaftState, wanted: int, now: Millis) -> int:
-    """Return the last entry, at most `wanted`, that rule 4 does not keep."""
+    """Return the last entry, at most `wanted`, that no target needs in order to catch up (rule 4)."""
     if state.leader is None:
         return wanted
     end = wanted

@@ -92,6 +92,7 @@ def _ask_leader(state: RaftState, now: Millis, out: Outbox, *, again: bool = Fal
 def on_read_index_request(state: RaftState, sender: PeerId, request: ReadIndexRequest, now: Millis, out: Outbox) -> None:
     """Answer a follower that wants to serve reads."""
     if state.leader is None:
+        # The index 0 is a refusal, because no entry has that index.
         out.push(SendMessage(sender, ReadIndexResponse(request.request_id, LogIndex(0), state.known_leader or NOBODY)))
         return
     _wait_for_round(state, state.leader, request.request_id, sender, now, out)
@@ -162,6 +163,7 @@ def confirm(state: RaftState, now: Millis, out: Outbox) -> None:
 
 
 def _begin_round(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
+    """Send a round of heartbeats for the waiting reads, unless an earlier round is still unconfirmed."""
     if leader.waiting_reads and not leader.reads and state.committed >= leader.first_index:
         round_ = start_round(state, leader, now, out)
         index = state.committed
@@ -186,6 +188,10 @@ def _confirmed_round(leader: LeaderState) -> int:
 
 
 def _answer(state: RaftState, number: int, requester: PeerId | None, index: int, out: Outbox) -> None:
+    """Give the reads `number` their read index, here or at the follower `requester`.
+
+    Local callers are answered by `serve_reads`, once that index is applied.
+    """
     if requester is not None:
         out.push(SendMessage(requester, ReadIndexResponse(number, LogIndex(index), state.me.node_id)))
         return

@@ -13,6 +13,8 @@ Rules:
    node led the term. This node's disk or memory was then restored from an older state, so the node
    stops. To detect this, a target reports the end of its log after it connects, before it is sent
    entries.
+
+`progress` explains targets, sessions and reverts. In `leader.voter_sets`, None stands for this node.
 Source: Raft paper 5.3, 5.4.2; dissertation 10.2; etcd `tracker/`; openraft
 `engine/handler/replication_handler/`.
 """
@@ -111,6 +113,7 @@ def refuse_held_writes(state: RaftState, reason: str, out: Outbox) -> None:
 
 
 def _why_not_write(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | None:
+    # During a transfer, a write comes here only if it cannot be held.
     if leader.transfer is not None or leader.unapplied_bytes > state.config.max_uncommitted_bytes:
         detail = f"{leader.unapplied_bytes} bytes wait to be committed and applied (max_uncommitted_bytes)"
         return Refusal(RefusalCode.OVERLOADED, detail, state.me.node_id, hint="retry later")
@@ -118,7 +121,7 @@ def _why_not_write(state: RaftState, leader: LeaderState, now: Millis) -> Refusa
         silent = quorum_silence(leader, now)
         return Refusal(RefusalCode.NO_QUORUM, f"no quorum answered node {state.me.node_id} for {silent:.0f} ms")
     damaged = None if state.damage is None else state.why_out_of_service()
-    # With this code, every client tries again, and so reaches the next leader.
+    # NO_LEADER makes every client try again, and so reach the next leader.
     return None if damaged is None else Refusal(RefusalCode.NO_LEADER, damaged.detail)
 
 
@@ -155,7 +158,8 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     if not _has_holders(leader, own, state.committed + 1):
         return
     agreed = state.committed + 1
-    if agreed < state.log.last.index or len(leader.voter_sets) > 1:  # otherwise the quick test was already the whole count
+    # If one entry is uncommitted and there is one voter set, `_has_holders` has already counted everything.
+    if agreed < state.log.last.index or len(leader.voter_sets) > 1:
         durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
         agreed = int(highest_agreed(durable))
     if agreed <= state.committed or agreed < leader.first_index:
@@ -170,8 +174,9 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
 
 
 def _has_holders(leader: LeaderState, own: int, index: int) -> bool:
-    """Return whether a majority of the newest voters holds `index`. This is a quick test before the
-    whole count, because half of all reports commit nothing.
+    """Return whether a majority of the newest voters holds `index`. `own` is this node's last durable entry.
+
+    This is a quick test before the whole count, because half of all acknowledgements commit nothing.
     """
     voters = leader.voter_sets[-1]
     holders = 0
@@ -201,7 +206,7 @@ def sync_targets(state: RaftState, leader: LeaderState) -> None:
         [None if voter == state.me else leader.progress[PeerId(*voter)] for voter in config.items()]
         for config in membership.configs
     ]
-    leader.is_settled = leader.find_settled(membership, state.me)
+    leader.is_settled = leader.needs_no_membership_step(membership, state.me)
 
 
 def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
@@ -215,20 +220,20 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
         if not progress.has_room(state.config.max_inflight_requests):
             return
         prev = state.log.get(progress.next - 1)
-        if prev is None or prev.index < state.purge_upto.index:
+        if prev is None or prev.index < state.purge_upto.index:  # the entries are purged, or about to be
             ship_snapshot(state, leader, progress, now, out)
             return
         if progress.awaits_answer:
             return
         upto = min(last, progress.next + state.config.max_payload_entries - 1)
         progress.sent(upto, now)
-        check = prev.index <= progress.promised
+        check = prev.index <= progress.promised  # the target has acknowledged `prev`, so a conflict proves a loss
         committed = LogIndex(min(state.committed, upto))
         progress.committed_sent = max(progress.committed_sent, committed)
         vote = leader.vote
         session = progress.session
         round_ = leader.round
-        if upto == prev.index:
+        if upto == prev.index:  # a probe without entries
             request = AppendRequest(vote, session, check, round_, prev, committed)
             out.push(SendMessage(progress.peer, request))
         else:
@@ -265,7 +270,8 @@ def _send_heartbeat(
     prev = state.log.get(progress.matching) or BEFORE_LOG
     committed = LogIndex(min(state.committed, prev.index))
     progress.committed_sent = max(progress.committed_sent, committed)
-    request = AppendRequest(leader.vote, progress.session, True, leader.round, prev, committed, wants_answer=wants_answer)
+    check = True  # the target has acknowledged `prev`
+    request = AppendRequest(leader.vote, progress.session, check, leader.round, prev, committed, wants_answer=wants_answer)
     out.push(SendMessage(progress.peer, request))
 
 
@@ -324,7 +330,9 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
     if progress is None or leader is None or response.vote.term < state.vote.term:
         return
     if response.last.index > progress.sent_upto and response.last.term == leader.vote.term:
+        # The target has an entry of this term that this process never sent (rule 5).
         raise RolledBack(_led_by_another_run(state, progress, response.last))
+    # The first answer in a round measures the round trip. Every heartbeat has `check`.
     if response.check and response.round > progress.acked_round and response.round in leader.round_sent_at:
         progress.round_trips_ms.append(now - leader.round_sent_at[response.round])
     note_contact(leader, progress, response.round, now)
@@ -397,16 +405,17 @@ def note_contact(leader: LeaderState, progress: Progress, round_: int, now: Mill
 
 
 def _on_conflict(state: RaftState, progress: Progress, response: AppendResponse, now: Millis, out: Outbox) -> None:
+    """Handle a target that lacks the entry before those sent: it has reverted, or the probe must go further back."""
     conflict = response.conflict.index
     if progress.mode is Mode.REVERTED:
         return
     if response.check:
         _on_revert(state, progress, response.last, now, out)
     elif conflict > progress.promised and progress.mode in {Mode.PROBE, Mode.REPLICATE}:
-        reach = min(conflict - 1, response.last.index)
-        if reach >= state.log.purged.index:
-            reach = state.log.last_at_or_below(reach, response.last.term).index
-        progress.probe(state.next_session(), reach + 1)
+        may_agree_at = min(conflict - 1, response.last.index)
+        if may_agree_at >= state.log.purged.index:
+            may_agree_at = state.log.last_at_or_below(may_agree_at, response.last.term).index
+        progress.probe(state.next_session(), may_agree_at + 1)
 
 
 def _on_revert(state: RaftState, progress: Progress, last: LogId, now: Millis, out: Outbox) -> None:
@@ -446,7 +455,9 @@ def on_peer_connected(state: RaftState, event: PeerConnected, now: Millis, out: 
     progress.connected = True
     progress.failure = ""
     progress.replaced_by = progress.rolled_back = ""
-    if progress.is_only_replaced:  # this incarnation was merely away; its log is still checked against `promised`
+    if progress.is_only_replaced:
+        # The expected incarnation is back, so it is no longer fenced. The probe still checks that
+        # it has what it acknowledged.
         progress.probe(state.next_session(), progress.promised + 1 if progress.promised else progress.next)
     progress.awaits_answer = True
     restart(state, leader, progress, now, out)
@@ -481,6 +492,7 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
+    # A target that was already fenced for lost entries must stay fenced if it returns.
     is_only_replaced = progress.counts or progress.is_only_replaced
     progress.quarantine(state.next_session())
     progress.is_only_replaced = is_only_replaced

@@ -58,11 +58,11 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
 
 
 def positions(state: RaftState, leader: LeaderState) -> dict[int, int]:
-    """Return for each member the last entry that does not wait for it."""
-    found: dict[int, int] = {state.me.node_id: own_position(state.flushed, state.committed, state.applied.index)}
+    """Return how far each member has come in the log. Later entries are waiting for that member."""
+    reached: dict[int, int] = {state.me.node_id: own_position(state.flushed, state.committed, state.applied.index)}
     for peer, progress in leader.progress.items():  # a node has two incarnations while one replaces the other
-        found[peer.node_id] = max(found.get(peer.node_id, 0), progress.matching)
-    return found
+        reached[peer.node_id] = max(reached.get(peer.node_id, 0), progress.matching)
+    return reached
 
 
 def _quorum_age(leader: LeaderState | None, now: Millis) -> Millis | None:
@@ -79,7 +79,7 @@ def _replication(state: RaftState, leader: LeaderState, now: Millis) -> dict[Nod
 
 
 def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMetrics:
-    reachable = progress.connected or progress.mode is Mode.REVERTED
+    shows_mode = progress.connected or progress.mode is Mode.REVERTED
     armed: Millis | None = None
     if progress.is_armed(now) and progress.armed_until is not None:
         armed = progress.armed_until - now
@@ -88,7 +88,7 @@ def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMet
         peer=progress.peer,
         matching=state.log.get(progress.matching) or BEFORE_LOG,
         lag=state.log.last.index - progress.matching,
-        state=_STATES[progress.mode] if reachable else ReplicationState.UNREACHABLE,
+        state=_STATES[progress.mode] if shows_mode else ReplicationState.UNREACHABLE,
         last_ack_ms_ago=None if progress.heard_at is None else now - progress.heard_at,
         revert_armed_ms=armed,
         snapshot_sent_bytes=progress.snapshot_offset if progress.snapshot is not None else 0,

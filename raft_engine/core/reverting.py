@@ -40,6 +40,7 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         detail = f"node {me} is the leader, and only a follower can be allowed to revert"
         out.respond(event.ticket, Refusal(RefusalCode.IS_LEADER, detail, me, hint="transfer leadership first"))
         return
+    # A node is two targets while one of its incarnations replaces the other.
     targets = [progress for progress in leader.progress.values() if progress.peer.node_id == event.to]
     if not targets:
         detail = f"node {event.to} is not a member; the cluster has {state.members_in_words()}"
@@ -76,6 +77,7 @@ def _set(
     now: Millis,
     out: Outbox,
 ) -> TriggerOutcome:
+    """Give or withdraw the permission of one target. A target that has already reverted uses it at once."""
     node_id = progress.peer.node_id
     was_armed = progress.is_armed(now)
     if not event.allow:
@@ -87,6 +89,7 @@ def _set(
     effective: dict[str, object] = {"to": node_id, "allow": True, "term": state.term, "ttl_ms": event.ttl_ms or None}
     out.report("revert_armed", f"node {node_id} may revert once", node_id)
     if progress.mode is Mode.REVERTED and not progress.replaced_by and not progress.rolled_back:
+        # Send the log again from its beginning. If that is purged, probe backwards from its end.
         progress.forget(state.next_session())
         progress.next = 1 if not state.log.purged.index else state.log.last.index + 1
         out.report("revert_allowed", f"node {node_id} is re-admitted", node_id)
@@ -96,6 +99,7 @@ def _set(
         what = "returned blank" if progress.replaced_by else "runs on an older copy of its data directory; empty it first"
         detail = f"node {node_id} {what}; it is re-admitted as a new incarnation"
         return TriggerOutcome(not was_armed, True, detail, effective)
+    # The target may lose its entries at any time now, so they no longer count (rule 2).
     progress.matching = 0
     restart(state, leader, progress, now, out)
     return TriggerOutcome(not was_armed, True, f"node {node_id} may revert once", effective)

@@ -31,7 +31,7 @@ def on_excluded(state: RaftState, event: Excluded, now: Millis, out: Outbox) -> 
         state.handed_over = None
         answer_unfinished(state, event.why, out)
         state.pending_io = deque(
-            item for item in state.pending_io if not isinstance(item[1], SendWhenFlushed | OwnVoteFlushed)
+            (io_id, action) for io_id, action in state.pending_io if not isinstance(action, SendWhenFlushed | OwnVoteFlushed)
         )
         out.report("excluded", event.why, state.me.node_id, warning=True)
     state.excluded[state.me] = event.why

@@ -48,7 +48,11 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
 
 
 def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox) -> None:
-    """Send the state that was opened for a target, if the target still waits for the data of a point."""
+    """Send the applied state that was opened for a target, in place of the point that it was to get.
+
+    A point is a snapshot without data (`snapshotting`). Nothing is sent if the target no longer
+    waits for a point.
+    """
     leader = state.leader
     progress = leader.progress.get(event.target) if leader is not None else None
     point = progress.snapshot if progress is not None else None

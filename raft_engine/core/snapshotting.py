@@ -1,5 +1,8 @@
 """Decides when a snapshot is built, and what happens after a snapshot is finished.
 
+A *full snapshot* holds a copy of the state. A *point* holds none: it only records that the state
+machine's own storage is durable up to an entry. The *policy* builds snapshots without a request.
+
 Rules:
 1. One build at a time. A request during a build waits for that build. If that snapshot does not
    cover enough, another snapshot is built.
@@ -81,19 +84,20 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
 
 
 def on_start(state: RaftState, now: Millis) -> None:
-    """Begin with the pause that follows a point."""
+    """Pause the policy at a start, as if the stored snapshot had just been built."""
     state.snapshot_begun_at = now
     _pause(state, state.snapshot, 0.0, now)
 
 
 def for_small_cluster(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Replace a point by a full snapshot if there are too few voters for a rejoin."""
+    """Replace a point by a full snapshot if there are too few voters for a rejoin (rule 7)."""
     if state.membership.allows_rejoin or state.applied.index < state.effective.log_id.index:
         return
-    has_failed = state.snapshot_tried > state.snapshot.last_log_id.index
-    has_shrunk = state.snapshot.membership.membership.allows_rejoin
+    last_build_failed = state.snapshot_tried > state.snapshot.last_log_id.index
+    has_shrunk = state.snapshot.membership.membership.allows_rejoin  # there were enough voters at the point
     may_grow = not has_shrunk and (bool(state.membership.learners) or now < state.snapshot_begun_at + GROWTH_WAIT_MS)
-    is_due = now >= state.snapshot_pause_until or not (has_failed or may_grow)
+    waits_for_pause = last_build_failed or may_grow
+    is_due = not waits_for_pause or now >= state.snapshot_pause_until
     if is_due and state.config.snapshot_logs_since_last > 0 and state.applied.index > state.snapshot_tried:
         _build(state, now, out)
 
@@ -105,6 +109,7 @@ def _pause(state: RaftState, meta: SnapshotMeta | None, took_ms: Millis, now: Mi
 
 
 def _keeps_its_snapshot(state: RaftState) -> bool:
+    """Return whether the snapshot may be the only good copy of this node's state (rule 8)."""
     return state.damage is not None and not state.membership.allows_rejoin
 
 

@@ -1,4 +1,4 @@
-"""Lets a node stand back while its disk does not answer.
+"""Detects that a node's disk does not answer, and moves leadership away from that node.
 
 Rules:
 1. A node is stalled once its log has completed no write for `stall_timeout_ms`, or the runtime
@@ -57,18 +57,9 @@ def ran_ms(state: RaftState, now: Millis) -> Millis:
 
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Measure the waits for the state machine and the log, and end a stall that is over."""
-    if state.applied.index == state.committed or state.applied.index != state.applied_at_tick:
-        state.applied_at_tick = state.applied.index
-        state.apply_waited_ms = 0.0
-    else:
-        state.apply_waited_ms += ran_ms(state, now)
+    _measure_apply_wait(state, now)
     if state.flushed_io == state.last_io or state.flushed_io != state.flushed_io_at_tick:
-        if state.log_waited_ms and _has_waited_long(state):
-            state.log_was_slow_at = now
-        if state.flushed_io != state.flushed_io_at_tick:
-            state.log_took_ms = state.log_waited_ms
-        state.flushed_io_at_tick = state.flushed_io
-        state.log_waited_ms = 0.0
+        _end_log_wait(state, now)  # no write is pending, or one has completed since the last tick
     else:
         state.log_waited_ms += ran_ms(state, now)
         on_waited(state, "the log", state.log_waited_ms, now, out)
@@ -83,6 +74,24 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     if timeouts >= REMEMBERED_TIMEOUTS:
         state.stalled_at = None
     state.update_fitness()
+
+
+def _measure_apply_wait(state: RaftState, now: Millis) -> None:
+    if state.applied.index == state.committed or state.applied.index != state.applied_at_tick:
+        state.applied_at_tick = state.applied.index
+        state.apply_waited_ms = 0.0
+    else:
+        state.apply_waited_ms += ran_ms(state, now)
+
+
+def _end_log_wait(state: RaftState, now: Millis) -> None:
+    """Remember how long the log took, and begin to measure anew."""
+    if state.log_waited_ms and _has_waited_long(state):
+        state.log_was_slow_at = now
+    if state.flushed_io != state.flushed_io_at_tick:
+        state.log_took_ms = state.log_waited_ms
+    state.flushed_io_at_tick = state.flushed_io
+    state.log_waited_ms = 0.0
 
 
 def _has_waited_long(state: RaftState) -> bool:
@@ -126,7 +135,7 @@ def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: 
     """Begin or prolong a stall if the node has waited for `what` long enough."""
     timeout = state.config.stall_timeout_ms
     me = state.me.node_id
-    if waited_ms < timeout * (0.5 if state.stall else 1.0):
+    if waited_ms < timeout * (0.5 if state.stall else 1.0):  # half a timeout prolongs a stall (rule 2)
         return
     state.stalled_at = now
     if not state.stall:
@@ -144,12 +153,12 @@ def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) 
     best = best_successor(state, leader, now)
     if leader.transfer is not None or best is None or best.fitness >= Fitness.HALTED or not is_ready(state, best, now):
         return
-    timeouts = (now - leader.probed_at) / state.config.stall_timeout_ms
-    if timeouts > 0.5:
+    probe_age_in_timeouts = (now - leader.probed_at) / state.config.stall_timeout_ms
+    if probe_age_in_timeouts > 0.5:
         _probe(state, leader, now, out)
     elif best.matching >= leader.probe_index and _can_elect(state, leader, now):
         # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
-        is_certain = timeouts > 0.25 or state.log_waited_ms >= state.config.stall_timeout_ms
+        is_certain = probe_age_in_timeouts > 0.25 or state.log_waited_ms >= state.config.stall_timeout_ms
         if is_certain and (best.fitness == Fitness.FIT or state.applied.index < leader.probe_index):
             begin_transfer(state, leader, best, now, out, is_named=False)
 

@@ -55,9 +55,10 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 READ_IDS: Final = 1 << 40
+"""A process begins its read ids at a random number below this."""
 
-# Actions that wait until the log is durable. Each action is executed when the write with its number
-# is durable.
+# Actions that wait until the log is durable. Writes of the log are numbered (`RaftState.next_io`),
+# and `RaftState.when_flushed` makes an action wait for the newest write.
 
 
 @final
@@ -107,6 +108,8 @@ FlushAction = (
 
 @dataclass(slots=True)
 class PurgeWaiter:
+    """A caller that asked for a purge up to `requested`, and is answered when the log is purged up to `upto`."""
+
     ticket: Ticket
     requested: int
     upto: int
@@ -115,6 +118,8 @@ class PurgeWaiter:
 
 @dataclass(slots=True)
 class SnapshotWaiter:
+    """A caller that waits for a snapshot that covers the index `need`."""
+
     ticket: Ticket
     need: int
     deadline: Millis
@@ -166,24 +171,28 @@ class RaftState:
     """Returns a random number in [0, 1), the only source of randomness in the core."""
     vote: Vote
     flushed_vote: Vote
+    """The newest vote that is durable."""
     log: LogIdList
     flushed: int
+    """The index of the last entry that is durable on this node."""
     committed: int
     applied: LogId
     apply_submitted: int
+    """The index of the last entry that was given to the state machine, which may not have applied it yet."""
     snapshot: SnapshotMeta
     memberships: list[StoredMembership]
     """The configurations, starting with the newest configuration that is known to be committed. The
     last configuration is effective (dissertation 4.1).
     """
     recovery: Recovery | None
+    """The entry that this node must hold again after a loss of data, or None (`participation`)."""
     flags: RuntimeFlags = field(default_factory=RuntimeFlags)
     damage: Damage | None = None
     """What is wrong with the state machine. The rules are in `damage`."""
     stall: str = ""
     """How the disk is stalled, or "" if it is not. The rules are in `stalling`."""
     stalled_at: Millis | None = None
-    """When a wait has last begun or prolonged a stall, or None if that was long ago."""
+    """When the disk was last seen stalled, or None if that was too long ago to matter."""
     log_waited_ms: Millis = 0.0
     """For how long writes have been pending while `flushed_io` has stayed at `flushed_io_at_tick`."""
     flushed_io_at_tick: int = 0
@@ -220,6 +229,7 @@ class RaftState:
     timed_out_term: int = 0
     """The term of this node's last round of votes that has timed out."""
     seen_greater_log: bool = False
+    """Whether a voter has refused this node's current round because that voter has more entries."""
     is_removed: bool = False
     """A quorum of the known voters reports that this node is no longer a member."""
     refused_term: int = 0
@@ -239,6 +249,7 @@ class RaftState:
     participate. `participation` has the rules, and the code that changes this field.
     """
     last_io: int = 0
+    """The number of the last write of the log that was issued. Those up to `flushed_io` are durable."""
     flushed_io: int = 0
     pending_io: deque[tuple[int, FlushAction]] = field(default_factory=deque)
     """The waiting actions, by the number of the write that they wait for. The Engine executes an
@@ -258,6 +269,7 @@ class RaftState:
     any more.
     """
     purge_submitted: LogId = BEFORE_LOG
+    """The end of the last purge that was given to the log."""
     purged: LogId = BEFORE_LOG
     """Durably purged up to here."""
     keeps_entries_for_targets: bool = False
@@ -265,8 +277,9 @@ class RaftState:
     purge_waiters: list[PurgeWaiter] = field(default_factory=list)
     building_snapshot: bool = False
     snapshot_tried: int = 0
+    """The applied index when the last build of a snapshot began, whether or not it succeeded."""
     snapshot_tried_total: int = 0
-    """The value of `log.sizes.total` at the last build, or attempt, by the policy."""
+    """The running size of the log (`LogSizes`) at the entry `snapshot_tried`."""
     snapshot_begun_at: Millis = 0.0
     snapshot_pause_until: Millis = 0.0
     """The policy builds no snapshot before this time (`snapshotting`, rule 4)."""
@@ -282,7 +295,9 @@ class RaftState:
     from before a restart matches a current request.
     """
     read_question: int = 0
-    """The id of the last read in the request to the leader, or 0 if no request is in flight."""
+    """The id of the unanswered `ReadIndexRequest`, or 0 if there is none. It is the id of the newest
+    read that the request is for.
+    """
     read_asked_of: NodeId = NOBODY
     read_asked_at: Millis = 0.0
     shut_down: bool = False
@@ -354,7 +369,7 @@ class RaftState:
         return timeout if self.damage is None else timeout + high
 
     def stall_holds_up_entries(self) -> bool:
-        """Return whether the disk is stalled, and for a whole timeout no waiting entry was stored, or none was applied."""
+        """Return whether the disk is stalled, and entries have waited a whole timeout to be stored or applied."""
         return bool(self.stall) and max(self.log_waited_ms, self.apply_waited_ms) >= self.config.stall_timeout_ms
 
     def update_fitness(self) -> None:
@@ -428,8 +443,8 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
     """Return the state of a node that starts with what was stored."""
     applied = max(restored.applied, restored.snapshot.last_log_id)
     assert restored.last.index >= applied.index, "the log must not end before what is applied: reset it first"
-    known = [stored for stored in restored.memberships if stored.log_id.index > restored.snapshot.membership.log_id.index]
-    memberships = [restored.snapshot.membership, *known]
+    later = [stored for stored in restored.memberships if stored.log_id.index > restored.snapshot.membership.log_id.index]
+    memberships = [restored.snapshot.membership, *later]
     vote = restored.hard_state.vote
     state = RaftState(
         config=config,
@@ -457,6 +472,7 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
     state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)
     state.ticked_at = now
     state.last_read_id = int(random() * READ_IDS)
+    # Before it stopped, this node may have promised a lease to another voter.
     if vote.term > 0 and any(stored.membership.voters() - {me} for stored in memberships):
         state.promised_until = now + config.leader_lease_ms
     alone = state.is_voter and len(state.membership.voters()) == 1

@@ -28,7 +28,7 @@ def best_successor(state: RaftState, leader: LeaderState, now: Millis) -> Progre
     return min(
         voters,
         key=lambda item: (
-            not item.connected,
+            not item.connected,  # connected voters come first
             rank(item.peer.node_id, is_ready(state, item, now), item.fitness, -item.matching),
         ),
         default=None,

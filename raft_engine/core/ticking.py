@@ -42,6 +42,7 @@ and not elect another leader.
 
 def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
     """Execute every action that is due."""
+    # How much longer than two tick intervals this tick took to come.
     late = max(0.0, now - state.ticked_at - 2 * state.config.tick_interval_ms)
     stalling.on_time(state, now, out)
     if state.vote_io > state.flushed_io:
@@ -108,8 +109,7 @@ def _after_suspension(state: RaftState, now: Millis) -> None:
 def _lead(state: RaftState, leader: LeaderState, now: Millis, late: Millis, out: Outbox) -> None:
     """Do the leader's timed work.
 
-    The next tick may be as `late` as this tick, so a heartbeat that would be due before the next
-    tick is sent now.
+    The next tick may be delayed by `late` too, so a heartbeat that is due within that time is sent now.
     """
     silence = min(quorum_silence(leader, now), now - state.woke_at)
     if silence >= state.config.election_timeout_max_ms * QUORUM_SILENCE_FACTOR:

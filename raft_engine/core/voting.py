@@ -189,12 +189,15 @@ def lease_holds(state: RaftState, now: Millis) -> bool:
 
 
 def why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: Millis) -> str:
-    """Return in one word why `request` is refused, or nothing. The same rule applies to votes and
-    pre-votes.
+    """Return in one word why `request` is refused, or "" if it is granted. The same rule applies to
+    votes and pre-votes.
 
-    `mute`: this node is blank; `term`: the term is old; `vote`: this node voted for another
-    candidate in that term; `lease`: a leader is active; `log`: the candidate lacks entries;
-    `removed`: one of these, and the candidate is no longer a member.
+    - `mute`: This node is blank, or shut down.
+    - `term`: The term is old.
+    - `vote`: This node has voted for another candidate in that term.
+    - `lease`: A leader may be active.
+    - `log`: The candidate lacks entries.
+    - `removed`: One of the last four reasons applies, and the candidate is no longer a member.
     """
     reason = _why_not_grant(state, sender, request, now)
     if reason not in {"", "mute"} and _is_removed(state, sender):
@@ -229,8 +232,8 @@ def _why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: 
 
 
 def _must_hold(state: RaftState) -> LogId:
-    """Return the entry that a candidate's log must reach: the end of this log or, while this node
-    recovers, the barrier written before it was wiped.
+    """Return the entry that a candidate's log must reach. That is the end of this log or, while this
+    node recovers, the entry that was written before it was wiped (see `barrier`).
 
     Every later leader of the configuration that held the barrier has that entry. A node of an
     earlier configuration may have missed the change, and must not be elected because the wiped node

@@ -131,12 +131,12 @@ class FrameWriter:
         if request.entries:
             request = msgspec.structs.replace(request, entries=())
         body = _encoder.encode(request)
-        room = FRAME_BYTES_MAX - HEADER_BYTES - len(body)
-        parts = [b""]
+        records_bytes_max = FRAME_BYTES_MAX - HEADER_BYTES - len(body)
+        parts = [b""]  # the place of the head, which needs the size of the records
         records_bytes = 0
         for entry in entries:
             record = entry.record
-            if records_bytes and records_bytes + len(record) > room:
+            if records_bytes and records_bytes + len(record) > records_bytes_max:
                 break
             parts.append(record)
             records_bytes += len(record)

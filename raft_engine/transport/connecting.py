@@ -66,12 +66,12 @@ async def _open(make: Callable[[], P], address: str) -> P:
     """Connect to the first IP address of a host that accepts. asyncio would resolve a name in the default executor."""
     loop = asyncio.get_running_loop()
     host, port = split_address(address)
-    *first, last = await _resolve(host)
-    for one in first:
+    *earlier_ips, last_ip = await _resolve(host)
+    for ip in earlier_ips:
         with suppress(OSError):
-            _, protocol = await loop.create_connection(make, one, port)
+            _, protocol = await loop.create_connection(make, ip, port)
             return protocol
-    _, protocol = await loop.create_connection(make, last, port)
+    _, protocol = await loop.create_connection(make, last_ip, port)  # only this error reaches the caller
     return protocol
 
 
@@ -83,7 +83,7 @@ async def _resolve(host: str) -> list[str]:
         found = await in_daemon_thread(lambda: socket.getaddrinfo(host, None, type=socket.SOCK_STREAM), "raft-resolve")
     except RuntimeError as error:  # no thread can be started now
         raise OSError(str(error)) from error
-    return [str(place[0]) for *_, place in found]
+    return [str(socket_address[0]) for *_, socket_address in found]
 
 
 async def _connect_with_tls(
@@ -94,12 +94,12 @@ async def _connect_with_tls(
     # cycle through the traceback.
     opened: asyncio.Future[Connection | Exception] = loop.create_future()
 
-    note = functools.partial(tls.cannot_connect, node_id)
+    record_failure = functools.partial(tls.cannot_connect, node_id)  # returns the explanation that it is given
 
     def admit(layer: TlsLayer) -> Connection:
         certificate = layer.certificate
         if why := _why_refused(tls, certificate, address, node_id):
-            raise DistrustError(note(why).detail)
+            raise DistrustError(record_failure(why).detail)
         if certificate is not None:
             tls.met(certificate, node_id)
         connection = make()
@@ -111,17 +111,17 @@ async def _connect_with_tls(
         admit,
         lambda error: settle(opened, error),
         host=None if node_id is None else node_name(node_id, loaded.settings.domain),
-        describe=lambda error: TransportError(note(explain(error, address, own=loaded.own)).detail),
+        describe=lambda error: TransportError(record_failure(explain(error, address, own=loaded.own)).detail),
     )
     await _open(lambda: layer, address)
     try:
-        found = await opened
+        outcome = await opened
     except asyncio.CancelledError:
         layer.abort()
         raise
-    if isinstance(found, Connection):
-        return found
-    raise await _explained(found, address, loaded, note, has_answered=layer.has_received)
+    if isinstance(outcome, Connection):
+        return outcome
+    raise await _explained(outcome, address, loaded, record_failure, has_answered=layer.has_received)
 
 
 def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, node_id: NodeId | None) -> Explanation | None:
@@ -142,16 +142,23 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
 
 
 async def _explained(
-    error: Exception, address: str, loaded: LoadedTls, note: Callable[[Explanation], Explanation], *, has_answered: bool
+    error: Exception,
+    address: str,
+    loaded: LoadedTls,
+    record_failure: Callable[[Explanation], Explanation],
+    *,
+    has_answered: bool,
 ) -> TransportError:
+    """Return the error of a failed TLS handshake in words for an operator."""
     if isinstance(error, TransportError):
         return error
     if isinstance(error, ssl.SSLCertVerificationError):
         theirs = await _presented(address)
-        return DistrustError(_text(note(explain(error, address, own=loaded.own, theirs=theirs))))
+        why = record_failure(explain(error, address, own=loaded.own, theirs=theirs))
+        return DistrustError(_text(why))
     if not has_answered:
         return NoTlsError(f"{address} closed the connection at the first byte of TLS; it may not have TLS enabled")
-    why = note(explain(error, address, own=loaded.own))
+    why = record_failure(explain(error, address, own=loaded.own))
     if why.reason == "plaintext":
         return NoTlsError(_text(why))
     return TransportError(_text(why))

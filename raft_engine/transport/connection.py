@@ -56,11 +56,14 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._loop = asyncio.get_running_loop()
         self._rest = bytearray()
+        """The received beginning of a frame that is not complete yet."""
         self._heartbeat_at = 0.0
         self._outgoing: list[bytes] = []
         self._outgoing_bytes = 0
         self._reason = ""
+        """Why this side has aborted the connection, or ""."""
         self.is_established = False
+        """Whether the handshake has been received."""
         self.carries_appends = False
         """Whether the frames are a peer's requests in the format of `codec`."""
         self.host = ""
@@ -169,22 +172,22 @@ class Connection(asyncio.Protocol):
             buffer = self._rest
         try:
             if (
-                buffer is data
+                buffer is data  # no earlier bytes wait
                 and self.is_open
                 and _LENGTH_BYTES <= len(data) == LENGTH.unpack_from(data)[0] <= self.frame_bytes_max
             ):
                 self.on_frame(data)  # exactly one frame, as nearly always
                 return
-            taken = self._take_frames(buffer)
-            if self.carries_appends and self._rest and not taken:
+            taken_bytes = self._take_frames(buffer)
+            if self.carries_appends and self._rest and not taken_bytes:
                 self._pass_heartbeat()
         except TransportError as error:
             self.is_broken = True
             self.abort(str(error))
             return
-        if taken < len(buffer):
-            if taken or not self._rest:
-                self._rest = bytearray(buffer[taken:])
+        if taken_bytes < len(buffer):
+            if taken_bytes or not self._rest:  # a new frame has begun; otherwise `_rest` has only grown
+                self._rest = bytearray(buffer[taken_bytes:])
                 self._heartbeat_at = self._loop.time() + SLOW_FRAME_S
         elif self._rest:
             self._rest = bytearray()

@@ -40,7 +40,14 @@ _FLIGHTS_MAX: Final = 6
 
 
 class LoadedTls(msgspec.Struct, frozen=True, eq=False):
-    """TLS settings whose files were read and checked."""
+    """TLS settings whose files were read and checked.
+
+    Attributes:
+        own: This node's certificate, key and CAs.
+        peers_in: The context for connections from other nodes.
+        peers_out: The context for connections to other nodes.
+        clients_in: The context of the management endpoint.
+    """
 
     settings: TlsSettings
     own: Credentials
@@ -62,6 +69,7 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
     if exposed := why_exposed(settings.key):
         raise TlsFileError(exposed, f"chmod 600 {settings.key}")
     least = ssl.TLSVersion.TLSv1_3
+    # The rehearsal ignores dates. Their check is switched on afterwards.
     peers_in = server_context(own, clients=ssl.CERT_REQUIRED, least=least, accept_expired=True)
     peers_out = client_context(own, checks_host=False, least=least, accept_expired=True)
     if error := _rehearse(peers_in, peers_out):
@@ -142,6 +150,7 @@ class NodeTls:
         before = self.loaded
         self.loaded = loaded
         if before is not None and loaded is not None and _authorities(before) - _authorities(loaded):
+            # A CA was removed, so no earlier verification counts any more.
             self._verified.clear()
             self._trusted.clear()
         if loaded is not None:

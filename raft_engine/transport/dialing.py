@@ -47,8 +47,12 @@ class Backoff(msgspec.Struct, frozen=True):
 
 
 class _Dialed(NamedTuple):
-    """A connection that is being established. `settled` gets "" when the peer accepts it, or else
-    the reason for the failure.
+    """A connection that was dialed, and is not closed yet.
+
+    Attributes:
+        tls: The TLS settings with which it was made.
+        settled: Gets "" when the peer accepts the connection, or else the reason for the failure.
+        closed: Done when the connection is closed.
     """
 
     tls: LoadedTls | None
@@ -58,7 +62,11 @@ class _Dialed(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class Link:
-    """The outgoing connection to `peer`. `run` is its only task and ends when cancelled."""
+    """The outgoing connection to `peer`. `run` is its only task and ends when cancelled.
+
+    After a change of the TLS settings, `renew` opens a *successor*, which replaces the connection
+    without an interruption. `deliver` gets each frame that arrives after the handshake.
+    """
 
     peer: PeerId
     address: str
@@ -73,7 +81,7 @@ class Link:
         self.writer = FrameWriter(self.identity.me, self.peer)
         self.connection: Connection | None = None
         """Set while messages can be sent."""
-        self.start: Boot | None = None
+        self.boot: Boot | None = None
         """The boot that the peer's process reported last, or None if it reports none."""
         self._dialed: dict[Connection, _Dialed] = {}
         """The connections that are not closed yet. Besides the current connection, there may be its
@@ -84,10 +92,14 @@ class Link:
         self._over: asyncio.Future[str]
         """Receives the reason when the current connection is closed."""
         self._has_ended = False
+        # The next three attributes describe the current attempt of `run`.
         self._established = False
         self._is_other_peer = False
+        """Whether the wrong process answered, or the peer refused this node. A quick retry would not help."""
         self._is_replaced = False
+        """Whether another incarnation answered. That is reported in place of a lost connection."""
         self._stale_count = 0
+        """How many handshakes in a row came from an outdated boot of the peer."""
 
     async def run(self) -> None:
         """Connect and reconnect until cancelled."""
@@ -179,7 +191,7 @@ class Link:
             return
         dialed.closed.set_result(None)
         settle(dialed.settled, reason)
-        if self.connection in {None, connection}:
+        if self.connection in {None, connection}:  # otherwise another connection still carries the link
             self.connection = None
             settle(self._over, reason)
 
@@ -212,12 +224,13 @@ class Link:
         """
         loaded = self.identity.tls.loaded
         try:
+            # A link in plaintext gains nothing from another connection in plaintext.
             dialed = await self._dial(in_plaintext_too=self.uses_tls)
             return await dialed.settled
         except NoTlsError as error:
             if loaded is None or loaded.settings.mode != "allow":
                 return str(error)
-            self._made_with = loaded
+            self._made_with = loaded  # the settings allow the plaintext connection, so it is up to date
             return ""
         except DistrustError as error:
             if self.connection is not None:
@@ -226,11 +239,11 @@ class Link:
         except TransportError as error:
             return str(error)
 
-    def drop_older(self, start: Boot) -> None:
-        """Close the connection if it belongs to a boot of the peer other than `start`. Messages of
+    def drop_older(self, boot: Boot) -> None:
+        """Close the connection if it belongs to a boot of the peer other than `boot`. Messages of
         an outdated boot must not count.
         """
-        if self.start not in {None, start} and self.connection is not None:
+        if self.boot not in {None, boot} and self.connection is not None:
             self.connection.abort(f"node {self.peer.node_id} was restarted")
 
     def end(self) -> None:
@@ -276,7 +289,7 @@ class Link:
             self._is_other_peer = self._is_replaced = True
             self.events.peer_replaced(self.peer, reply.incarnation)
             raise TransportError(f"another incarnation of node {self.peer.node_id} answers at {self.address}")
-        stale = self.identity.boots.why_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
+        stale = self.identity.boots.learn_unless_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
         if stale:
             self._refuse_stale(stale)
 
@@ -286,7 +299,7 @@ class Link:
         self.identity.boots.accepted(self.peer)
         self.succession.accepted(reply)
         self.identity.tls.failures.pop(self.peer.node_id, None)
-        self.start = reply.boots[0] if reply.boots else None
+        self.boot = reply.boots[0] if reply.boots else None
         self._established = True
         connection.frames_from_now_on(self.deliver, FRAME_BYTES_MAX)
         dialed = self._dialed[connection]

@@ -36,7 +36,9 @@ T = TypeVar("T")
 
 CONNECT_TIMEOUT_S: Final = 2.0
 REFUSAL_S = 1.0
-"""How long a refused handshake stands. Otherwise each write would open a connection."""
+"""For how long after a refused handshake writes fail without a new attempt. Otherwise each write
+would open a connection.
+"""
 _HEAD: Final = struct.Struct("<II")
 _encoder: Final = msgspec.msgpack.Encoder()
 
@@ -145,7 +147,9 @@ class ForwardingConnection:
         self._connection: Connection | None = None
         self._opening: asyncio.Task[None] | None = None
         self._established: asyncio.Future[TransportError | None] = self._loop.create_future()
-        """The end of the handshake. An error is the result, because any number of callers raise it."""
+        """Gets None when the handshake has succeeded, or else the error. The error is a result and
+        not an exception, so that each of several callers can raise its own copy.
+        """
         self._refused_until = 0.0
         self._waiting: dict[int, asyncio.Future[ForwardedReply]] = {}
         self._waiting_bytes = 0
@@ -198,6 +202,7 @@ class ForwardingConnection:
         except TransportError as error:
             settle(self._established, error.with_traceback(None))
         finally:
+            # This has no effect if the outcome is already set.
             settle(self._established, TransportError(f"connecting to {self.address} has failed"))
 
     def close(self) -> None:

@@ -18,10 +18,13 @@ else is read before them.
 etcd `rafthttp` compares cluster id, server version and receiver id on each new stream.
 
 A `StatusReply` has the status as in `GET /v1/status`. A node of version 0.1.0 closes the connection
-instead of answering. The reply to `digest_at` is a `DigestAnswer` (`types/comparison.py`) as an
-object, or null if the engine is stopped. A `digest_at` of 0 asks the leader to
-append an entry at which every node computes its digest, and -1 asks for `Needs` (`types/deploys.py`).
-Versions before 0.4 ignore the field.
+instead of answering. The field `digest_at` of a `StatusHello` asks for something else in place of the
+status. Versions before 0.4 ignore the field.
+
+- An index asks for the digest at that entry. The reply is a `DigestAnswer` (`types/comparison.py`) as an
+  object, or null if the engine is stopped.
+- 0 asks the leader to append an entry at which every node computes its digest.
+- -1 asks for `Needs` (`types/deploys.py`).
 
 With `[tls]`, all of this is inside TLS 1.3, without session tickets. The first bytes show whether a
 dialer uses TLS. A TLS handshake begins with `16 03` and a third byte that is not 0. Read as a length,
@@ -62,6 +65,8 @@ class PeerHello(msgspec.Struct, frozen=True, tag="peer"):
     """The identity of the dialer, and of the node that it wants to send messages to.
 
     Attributes:
+        boots: The dialer's latest boots, newest first (`rollback_detection`).
+        replaces: The clusters that the dialer's cluster has replaced (`replaced_cluster`).
         is_unconfirmed: The dialer runs on a copied data directory, and has not participated in this
             boot.
         machine_kind: `store` or `application`, or "" if the dialer does not say what it runs.
@@ -187,7 +192,7 @@ def decode_hello(frame: bytes) -> Hello:
     """
     hello: Hello = _decode(_hello_decoder, frame)
     if isinstance(hello, PeerHello):
-        pack_peer(PeerId(hello.node_id, hello.incarnation))
+        pack_peer(PeerId(hello.node_id, hello.incarnation))  # raises if the id or the incarnation is malformed
     return hello
 
 
@@ -199,9 +204,9 @@ def decode_reply(frame: bytes) -> Reply:
     """
     reply: Reply = _decode(_reply_decoder, frame)
     if isinstance(reply, Welcome):
-        pack_peer(PeerId(reply.node_id, reply.incarnation))
+        pack_peer(PeerId(reply.node_id, reply.incarnation))  # raises if the id or the incarnation is malformed
     elif isinstance(reply, StatusReply):
-        return StatusReply(reply.status.copy())  # the frame is released
+        return StatusReply(reply.status.copy())  # a `Raw` refers to the frame, which is about to be released
     return reply
 
 
@@ -238,7 +243,7 @@ class Identity:
     kind: KindCheck | None = None
 
     def __post_init__(self) -> None:
-        pack_peer(self.me)
+        pack_peer(self.me)  # raises if the id or the incarnation is malformed
 
     def hello(self, wanted: PeerId) -> PeerHello:
         own = self.welcome()

@@ -36,7 +36,7 @@ class _Address(Generic[T]):
         """When the last data arrived."""
 
     def may_begin(self, now: float) -> bool:
-        """Return whether another handshake may begin. Stalled handshakes are not counted."""
+        """Give up waiting for stalled handshakes, and return whether another one may begin."""
         limit_s = STALLED_S if self.heard_at > now - SILENT_S else SILENT_S
         for client in [client for client, begun_at in self.begun.items() if begun_at <= now - limit_s]:
             self.end(client)
@@ -60,9 +60,9 @@ class HandshakeTurns(Generic[T]):
 
     def begin(self, client: T, address: str, now: float) -> None:
         """Let a new handshake wait for its turn. Its first data has just arrived."""
-        found = self._addresses.setdefault(address, _Address())
-        found.waiting[client] = None
-        found.heard_at = now
+        handshakes = self._addresses.setdefault(address, _Address())
+        handshakes.waiting[client] = None
+        handshakes.heard_at = now
 
     def proceed(self, client: T, address: str, now: float) -> None:
         """Let a handshake continue with the data that has just arrived."""
@@ -73,11 +73,11 @@ class HandshakeTurns(Generic[T]):
     def end(self, client: T, address: str) -> None:
         """Forget a handshake that is finished or failed."""
         self._ready.pop(client, None)
-        found = self._addresses.get(address)
-        if found is None:
+        handshakes = self._addresses.get(address)
+        if handshakes is None:
             return
-        found.end(client)
-        if not found.waiting and not found.begun:
+        handshakes.end(client)
+        if not handshakes.waiting and not handshakes.begun:
             del self._addresses[address]
 
     def take(self, now: float) -> T | None:
@@ -86,16 +86,16 @@ class HandshakeTurns(Generic[T]):
             client = next(iter(self._ready))
             del self._ready[client]
             return client
-        for address, found in self._addresses.items():
-            if found.waiting and found.may_begin(now):
-                client = next(iter(found.waiting))
-                del found.waiting[client]
-                found.begun[client] = now
-                self._addresses[address] = self._addresses.pop(address)
+        for address, handshakes in self._addresses.items():
+            if handshakes.waiting and handshakes.may_begin(now):
+                client = next(iter(handshakes.waiting))
+                del handshakes.waiting[client]
+                handshakes.begun[client] = now
+                self._addresses[address] = self._addresses.pop(address)  # this address goes to the end of the line
                 return client
         return None
 
     @property
     def is_waiting(self) -> bool:
         """Whether a client waits for its turn."""
-        return bool(self._ready) or any(found.waiting for found in self._addresses.values())
+        return bool(self._ready) or any(handshakes.waiting for handshakes in self._addresses.values())

@@ -1,4 +1,8 @@
-"""Incoming connections: decide which peers may connect, and keep the connections for answers."""
+"""Incoming connections: decide which peers may connect, and keep the connections for answers.
+
+A *boot* is one start of a node, and a hello lists the dialer's latest boots. An unknown boot is
+*verified* by dialing the member's own address (`rollback_detection`).
+"""
 
 from __future__ import annotations
 
@@ -86,8 +90,8 @@ class Listener:
         self._open: dict[Connection, None] = {}
         """The open connections, in the order of their arrival."""
         self._by_peer: dict[PeerId, tuple[Connection, FrameWriter]] = {}
-        self._starts: dict[Connection, Lineage] = {}
-        """The starts that the peer behind each connection reported."""
+        self._boots: dict[Connection, Lineage] = {}
+        """The boots that the peer behind each connection reported, newest first."""
         self._verifying: set[PeerId] = set()
         self._answering = Tasks()
         self._all_gone = asyncio.Event()
@@ -109,16 +113,16 @@ class Listener:
         """Return the newest connection that `peer` opened, if it is open."""
         return self._by_peer.get(peer)
 
-    def drop_older(self, peer: PeerId, start: Boot) -> None:
-        """Close the peer's connection if it belongs to a boot other than `start`. Messages of an
+    def drop_older(self, peer: PeerId, boot: Boot) -> None:
+        """Close the peer's connection if it belongs to a boot other than `boot`. Messages of an
         outdated boot must not count.
         """
         found = self._by_peer.get(peer)
         if found is None:
             return
         connection, _ = found
-        starts = self._starts.get(connection, ())
-        if starts and starts[0] != start:
+        boots = self._boots.get(connection, ())
+        if boots and boots[0] != boot:
             connection.abort(f"node {peer.node_id} was restarted")
 
     def drop_distrusted(self) -> None:
@@ -185,7 +189,7 @@ class Listener:
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
         self._open.pop(connection, None)
-        self._starts.pop(connection, None)
+        self._boots.pop(connection, None)
         for peer, (current, _) in list(self._by_peer.items()):
             if current is connection:
                 del self._by_peer[peer]
@@ -228,6 +232,7 @@ class Listener:
             self._reply_and_end(connection, reply)
             return
         if PeerId(hello.wanted_node_id, hello.wanted_incarnation) != me:
+            # The dialer wants another node or incarnation. The welcome tells it which one is here.
             self._reply_and_end(connection, self.identity.welcome())
             return
         address = self.address_of(peer)
@@ -245,7 +250,7 @@ class Listener:
         """Accept an unknown boot of a peer if the same boot answers at the member's address (docs/internals/design.md)."""
         me = self.identity.me
         try:
-            found = await identify_peer(address, self.identity, peer.node_id, VERIFY_TIMEOUT_S)
+            welcome = await identify_peer(address, self.identity, peer.node_id, VERIFY_TIMEOUT_S)
         except TransportError as error:
             if not self.knows_members():
                 self._admit(connection, hello, peer)
@@ -256,8 +261,8 @@ class Listener:
             return
         finally:
             self._verifying.discard(peer)
-        answering = PeerId(found.node_id, found.incarnation)
-        if self.identity.boots.is_at_its_address(peer, hello.boots, answering, found.boots, found.is_unconfirmed):
+        answering = PeerId(welcome.node_id, welcome.incarnation)
+        if self.identity.boots.learn_if_at_its_address(peer, hello.boots, answering, welcome.boots, welcome.is_unconfirmed):
             self._admit(connection, hello, peer)
             return
         detail = f"another process answers for node {peer.node_id} at {address}"
@@ -267,10 +272,12 @@ class Listener:
     def _admit(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
         """Accept a peer, unless it runs on an older copy of its data directory."""
         me = self.identity.me
-        stale = self.identity.boots.why_stale(peer, hello.boots, learn=False)
+        stale = self.identity.boots.why_stale(peer, hello.boots)
         if stale:
             self.warnings.warn("a peer on an older copy of its data directory is refused", f"{peer}: {stale}", peer)
             reason = f"{me} refuses {peer}: {stale}"
+            # `is_stale` fences the peer. An excluded node must not do that, because its own knowledge
+            # may come from an older copy.
             self._reply_and_end(connection, Refused(reason, is_stale=not self.identity.boots.is_muted()))
             return
         if not connection.is_open:
@@ -282,9 +289,9 @@ class Listener:
         self.succession.accepted(hello)
         self._close_predecessor(connection, hello, peer)
         self._by_peer[peer] = (connection, FrameWriter(me, peer))
-        self._starts[connection] = hello.boots
+        self._boots[connection] = hello.boots
         receive = functools.partial(self.reporter.frame_received, FrameReader(peer, me), peer)
-        if not self.knows_members():
+        if not self.knows_members():  # this node follows an unverified boot, but does not vote for it
 
             def counts(message: Message) -> bool:
                 return not isinstance(message, VoteRequest) or self.identity.boots.is_known(peer, hello.boots)
@@ -301,7 +308,7 @@ class Listener:
         older, _ = self._by_peer.pop(peer)
         reason = "the peer opened a newer connection"
         uses_tls = connection.certificate or older.certificate
-        if uses_tls and self._starts.get(older) == hello.boots:
+        if uses_tls and self._boots.get(older) == hello.boots:
             # The peer has replaced the connection, and its last messages may still be on their way.
             asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older.abort, reason)
         else:

@@ -103,6 +103,7 @@ class LocalTransport:
         self._reporter: Reporter | None = None
         self._peers: dict[PeerId, str] = {}
         self._reached: dict[PeerId, LocalTransport | None] = {}
+        """For each peer, the transport that was last found at its address, or None if there was none."""
 
     async def start(self, events: TransportEvents) -> None:
         """Begin to listen and to report.
@@ -124,7 +125,7 @@ class LocalTransport:
         for peer, address in self._peers.items():
             there = self._network.at(address)
             if there and self._reached.get(peer) is not there and self._is_cut_off(peer):
-                there = None
+                there = None  # a cut prevents a new connection, but does not end an existing one
             if peer in self._reached and self._reached[peer] is there:
                 continue
             self._reached[peer] = there

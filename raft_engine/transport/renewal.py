@@ -49,6 +49,7 @@ class Renewal:
             self._listener.drop_distrusted()
             if is_done:
                 continue
+            # Try again after the delay, or as soon as something changes.
             await wait_set(self._wanted, RETRY_S)
             self._wanted.set()
 

@@ -47,7 +47,9 @@ class Succession:
         """Running nodes of the other cluster, with a description of the conflict."""
 
     def refusal(self, peer: PeerId, hello: PeerHello, me: PeerId) -> Refused | None:
-        """Return the refusal for a node of a replaced cluster. Return None for any other node."""
+        """Return the refusal for a node of a replaced cluster, or None for any other node. A node
+        that never stopped is recorded in `rivals`.
+        """
         replaced = next((cluster for cluster in self.replaces() if cluster.cluster_id == hello.cluster_id), None)
         if replaced is None:
             return None

@@ -53,7 +53,7 @@ class LogOnce:
 
 
 class Reporter:
-    """A wrapper of `TransportEvents` that never raises, and reports nothing after `silence`."""
+    """A wrapper of `TransportEvents` that never raises, and reports nothing while `events` is None."""
 
     def __init__(self, events: TransportEvents | None, log: LogOnce) -> None:
         self.misaddressed_count = 0

@@ -40,7 +40,7 @@ from typing import Final
 from raft_engine.types.ids import NEVER_STARTED, Boot, Lineage, PeerId, why_not_descended
 
 INCARNATIONS_KEPT: Final = 8
-"""The number of incarnations of one node whose starts are kept, newest first."""
+"""Of how many incarnations of one node the boots are kept. The one heard of longest ago is forgotten first."""
 KNOWN_MAX: Final = 1024
 """The number of incarnations of all nodes that are kept. Further incarnations are ignored."""
 
@@ -49,6 +49,7 @@ class Boots:
     """The boots of peers that this node knows.
 
     Args:
+        mine: Returns the latest boots of this node.
         known: The boots that earlier processes of this node have stored.
         changed: Called when a new boot was learned and has to be stored.
         addresses: Where the members were last reached.
@@ -87,7 +88,7 @@ class Boots:
         self._known: dict[PeerId, Boot] = dict(known or {})
         self._took_part: dict[PeerId, Boot] = dict(took_part or {})
         self.addresses: dict[PeerId, str] = dict(addresses or {})
-        """Where to verify a start while the log names no members, as after a wipe."""
+        """Where to verify a boot while the log names no members, as after a wipe."""
 
     @property
     def mine(self) -> Lineage:
@@ -111,9 +112,7 @@ class Boots:
             self._changed()
 
     def is_known(self, peer: PeerId, lineage: Lineage) -> bool:
-        """Return whether this start of `peer` was seen at its address, or the peer reports no
-        starts.
-        """
+        """Return whether this boot of `peer` was seen at its address, or the peer reports no boots."""
         return not lineage or self._known.get(peer) == lineage[0]
 
     def refused(self, peer: PeerId, why: str) -> None:
@@ -126,61 +125,69 @@ class Boots:
         self.refused_by.pop(peer, None)
         self.displaced_by.pop(peer, None)
 
-    def why_stale(self, peer: PeerId, lineage: Lineage, *, learn: bool = True, is_unconfirmed: bool = False) -> str:
+    def why_stale(self, peer: PeerId, lineage: Lineage) -> str:
         """Return why this boot of `peer` does not descend from the last known boot that
         participated, or "" if it does.
+        """
+        last_participant = self._last_participant(peer)
+        if not lineage or last_participant is None:
+            return ""
+        return why_not_descended(lineage, last_participant, peer.node_id)
+
+    def _last_participant(self, peer: PeerId) -> Boot | None:
+        """Return the last known boot of `peer` that participated."""
+        return self._took_part.get(peer) or self._known.get(peer)
+
+    def learn_unless_stale(self, peer: PeerId, lineage: Lineage, *, is_unconfirmed: bool = False) -> str:
+        """Make this boot the known boot of `peer`, or else return why it is stale.
+
+        Call this only for the process that answers at the peer's own address.
 
         Args:
-            learn: The process answers at the peer's own address, so its boot becomes the known
-                boot.
             is_unconfirmed: The process runs on a copied directory and has not participated.
         """
         if not lineage:
             return ""
+        if why := self.why_stale(peer, lineage):
+            return why
         newest = lineage[0]
-        known = self._known.get(peer)
-        took_part = self._took_part.get(peer)
-        last = took_part or known
-        if last is not None:
-            why = why_not_descended(lineage, last, peer.node_id)
-            if why:
-                return why
-        if not learn:
-            return ""
-        last_to_take_part = None  # None if that is the newest boot
-        if is_unconfirmed and last != newest:
-            last_to_take_part = last or NEVER_STARTED
-        if known != newest or took_part != last_to_take_part:
-            self._remember(peer, newest, last_to_take_part)
-        if known != newest:
+        is_new = self._known.get(peer) != newest
+        last_participant = self._last_participant(peer)
+        took_part = None  # stays None if the newest boot itself has participated
+        if is_unconfirmed and last_participant != newest:
+            took_part = last_participant or NEVER_STARTED
+        if is_new or self._took_part.get(peer) != took_part:
+            self._remember(peer, newest, took_part)
+        if is_new:
             self.on_learned(peer, newest)
         return ""
 
-    def takes_part(self, peer: PeerId, start: Boot) -> None:
+    def takes_part(self, peer: PeerId, boot: Boot) -> None:
         """Record that this boot of `peer` participates, or is about to. The original directory,
         from which the boot's directory was copied, is then outdated.
         """
-        if self._known.get(peer) == start and self._took_part.pop(peer, None) is not None:
+        if self._known.get(peer) == boot and peer in self._took_part:
+            del self._took_part[peer]
             self._changed()
 
-    def is_at_its_address(
-        self, peer: PeerId, lineage: Lineage, found: PeerId, found_lineage: Lineage, is_unconfirmed: bool = False
+    def learn_if_at_its_address(
+        self, peer: PeerId, lineage: Lineage, answering: PeerId, answering_lineage: Lineage, is_unconfirmed: bool = False
     ) -> bool:
-        """Return whether the boot that connects as `peer` is the boot `found` at the member's
-        address. If so, store that boot.
+        """Return whether the boot that connects as `peer` is also the one that answers at the
+        member's address. If so, learn that boot, unless it is stale.
         """
-        if (found, found_lineage[:1]) != (peer, lineage[:1]):
+        if answering != peer or answering_lineage[:1] != lineage[:1]:
             return False
-        self.why_stale(peer, found_lineage, is_unconfirmed=is_unconfirmed)
+        self.learn_unless_stale(peer, answering_lineage, is_unconfirmed=is_unconfirmed)
         return True
 
     def _remember(self, peer: PeerId, newest: Boot, took_part: Boot | None) -> None:
-        """Store a start. The limits prevent invented ids or incarnations from filling memory and
+        """Store a boot. The limits prevent invented ids or incarnations from filling memory and
         disk.
         """
         if peer not in self._known and len(self._known) >= KNOWN_MAX:
             return
-        self._known.pop(peer, None)
+        self._known.pop(peer, None)  # moves the peer to the end, so the oldest incarnations come first
         self._known[peer] = newest
         self._took_part.pop(peer, None)
         if took_part is not None:

@@ -47,7 +47,7 @@ class TcpTransport:
         cluster_id: May be a function, as a blank node learns its id while it is listening.
         bootstrap: Answers bootstrap requests. With None, such requests are refused.
         on_hello: Called with each accepted peer and the cluster id that it reported.
-        boots: The known starts of peers. Like `succession` and `tls`, this object outlives this
+        boots: The known boots of peers. Like `succession` and `tls`, this object outlives this
             transport.
         succession: The clusters that were replaced.
         forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
@@ -110,8 +110,10 @@ class TcpTransport:
         )
         self._links: dict[PeerId, tuple[Link, asyncio.Task[None]]] = {}
         self._first_addresses: dict[PeerId, str] = {}
+        """The addresses that `introduce` was given."""
         self._ending: set[asyncio.Task[None]] = set()
-        self._unsent: set[Connection] = set()
+        self._to_flush: set[Connection] = set()
+        """The connections that were given a frame since the last `flush`."""
         self._renewing: asyncio.Task[None] | None = None
 
     @property
@@ -147,7 +149,7 @@ class TcpTransport:
             TransportError: It is not possible to listen on the address.
         """
         self._reporter.events = events
-        self._identity.boots.on_learned = self._on_start_learned
+        self._identity.boots.on_learned = self._on_boot_learned
         self.listening_on = await self._listener.start(self.listening_on)
         renewal = Renewal(self._identity.tls, lambda: [link for link, _ in self._links.values()], self._listener, self._log)
         self._renewing = asyncio.get_running_loop().create_task(renewal.run(), name="raft-renewal")
@@ -171,25 +173,35 @@ class TcpTransport:
                 self._links[peer] = self._dial(peer, address)
 
     def _address_of(self, peer: PeerId) -> str | None:
+        """Return the address at which a boot of `peer` can be verified, or None if none is known."""
         if not self._links:
             return self._identity.boots.addresses.get(peer) or self._first_addresses.get(peer)
-        found = self._links.get(peer)
-        return found[0].address if found else None
+        if peer not in self._links:
+            return None
+        link, _task = self._links[peer]
+        return link.address
 
-    def _on_start_learned(self, peer: PeerId, start: Boot) -> None:
+    def _on_boot_learned(self, peer: PeerId, boot: Boot) -> None:
         """Close the connections of an earlier boot of the peer, because the messages of that boot
         must not count.
         """
-        found = self._links.get(peer)
-        if found:
-            found[0].drop_older(start)
-        self._listener.drop_older(peer, start)
+        if peer in self._links:
+            link, _task = self._links[peer]
+            link.drop_older(boot)
+        self._listener.drop_older(peer, boot)
 
     def _dial(self, peer: PeerId, address: str) -> tuple[Link, asyncio.Task[None]]:
         assert self._reporter.events is not None, "start comes before set_peers"
         deliver = functools.partial(self._reporter.frame_received, FrameReader(peer, self._identity.me), peer)
         link = Link(
-            peer, address, self._identity, self._reporter, deliver, self._backoff, self._queue_bytes_max, self._succession
+            peer=peer,
+            address=address,
+            identity=self._identity,
+            events=self._reporter,
+            deliver=deliver,
+            backoff=self._backoff,
+            queue_bytes_max=self._queue_bytes_max,
+            succession=self._succession,
         )
         return link, asyncio.get_running_loop().create_task(link.run(), name=f"raft-link-{peer}")
 
@@ -233,16 +245,16 @@ class TcpTransport:
         """Send the first frame since the last `flush` at once, because it is usually the only one.
         Later frames share a system call.
         """
-        is_queued = connection.send(frame) if connection in self._unsent else connection.send_now(frame)
+        is_queued = connection.send(frame) if connection in self._to_flush else connection.send_now(frame)
         if is_queued:
-            self._unsent.add(connection)
+            self._to_flush.add(connection)
         else:
             self.dropped_count += 1
 
     def flush(self) -> None:
         """Send queued messages now."""
-        while self._unsent:
-            self._unsent.pop().flush()
+        while self._to_flush:
+            self._to_flush.pop().flush()
 
     def _drop(self, target: PeerId, error: TransportError) -> None:
         self.dropped_count += 1

@@ -42,7 +42,7 @@ def end_sending(socket: asyncio.Transport) -> None:
 
 
 def _nothing() -> None:
-    """Do nothing."""
+    """Do nothing. This and `_nothing_more` replace the callbacks of a finished handshake."""
 
 
 def _nothing_more(_layer: TlsLayer) -> asyncio.Protocol:
@@ -84,6 +84,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._context = context
         self._make = make
         self._failed: Callable[[Exception], None] | None = failed
+        """The callback `failed`. It is None once the handshake has succeeded or failed."""
         self._ready = ready or TlsLayer.step
         self._closed = closed
         self._describe = describe
@@ -97,8 +98,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Whether all further input is ignored."""
         self._has_said_end = False
         self._stays_open: bool | None = None
-        """Whether this side still sends after the other side's data has ended. The attribute is set
-        when that data ends.
+        """Whether the protocol still sends although the other side's data has ended. It is None until
+        that data ends.
         """
 
     @property
@@ -152,7 +153,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         would discard the alert with the reason.
         """
         self._is_over = True
-        if not isinstance(error, ssl.SSLError):
+        if not isinstance(error, ssl.SSLError):  # for its own errors, OpenSSL has already queued an alert
             self._say_end()
         self._send()
         if not self._socket.is_closing():
@@ -194,8 +195,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             protocol.data_received(parts[0] if len(parts) == 1 else b"".join(parts))
         if self._error is not None:
             self._socket.abort()
-        elif has_ended and not self._other_side_ended():
-            self.close()
+        elif has_ended:
+            stays_open = self._report_end_of_data()
+            if not stays_open:
+                self.close()
 
     def _decrypt(self) -> tuple[list[bytes], bool]:
         """Return the data of all whole records, and whether the other side's data has ended."""
@@ -219,9 +222,9 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Return whether the socket stays open."""
         if self._protocol is None:
             return False
-        return self._other_side_ended()
+        return self._report_end_of_data()
 
-    def _other_side_ended(self) -> bool:
+    def _report_end_of_data(self) -> bool:
         """Notify the protocol once that the other side's data has ended, and return whether the
         protocol still sends.
         """

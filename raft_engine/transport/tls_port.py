@@ -77,7 +77,9 @@ class TlsPort:
         """The connections without a protocol, in the order of their arrival."""
         self._turns: HandshakeTurns[_Arrival] = HandshakeTurns()
         self._is_turn_due = False
+        """Whether `_turn` is scheduled."""
         self._later: asyncio.TimerHandle | None = None
+        """The timer that tries again, while clients wait but none may begin."""
         self._all_gone = asyncio.Event()
 
     def accept(self) -> asyncio.Protocol:
@@ -96,6 +98,7 @@ class TlsPort:
     # -- interface for arrivals --------------------------------------------------------------------
 
     def arrived(self, arrival: _Arrival) -> None:
+        """Add a connection. Beyond the limit, close the oldest one that has sent nothing, or else this one."""
         self._arrivals[arrival] = None
         if len(self._arrivals) > self.arrivals_max:
             silent = (other for other in self._arrivals if other.is_silent)
@@ -125,13 +128,17 @@ class TlsPort:
 
     def enqueue(self, arrival: _Arrival) -> None:
         """Begin or continue a handshake when its turn comes."""
-        add = self._turns.proceed if arrival.has_begun else self._turns.begin
-        add(arrival, arrival.network, asyncio.get_running_loop().time())
+        now = asyncio.get_running_loop().time()
+        if arrival.has_begun:
+            self._turns.proceed(arrival, arrival.network, now)
+        else:
+            self._turns.begin(arrival, arrival.network, now)
         self._take_turns()
 
     # -- handshakes --------------------------------------------------------------------------------
 
     def _take_turns(self) -> None:
+        """Schedule `_turn` for the next turn of the event loop."""
         if self._later is not None:
             self._later.cancel()
             self._later = None
@@ -196,10 +203,12 @@ class _Arrival(asyncio.Protocol):
             return
         self._first += data
         self.is_silent = False
-        speaks = speaks_tls(self._first)
-        if speaks:
+        uses_tls = speaks_tls(self._first)
+        if uses_tls is None:
+            return  # more bytes are needed
+        if uses_tls:
             self._wait_for_turn()
-        elif speaks is not None:
+        else:
             self._take_plaintext()
 
     def _take_plaintext(self) -> None:
@@ -222,6 +231,7 @@ class _Arrival(asyncio.Protocol):
         self._port.gone(self)
 
     def _wait_for_turn(self, _layer: TlsLayer | None = None) -> None:
+        """Queue the next step of the handshake. The wait for the turn does not count against the client."""
         self.socket.pause_reading()
         self._timer.cancel()
         self._left_s -= asyncio.get_running_loop().time() - self._waits_since

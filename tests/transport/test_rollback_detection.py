@@ -34,8 +34,8 @@ def runs(*names: str, upto: int | None = None) -> tuple[Boot, ...]:
 )
 def test_a_run_that_goes_on_from_the_known_one_is_taken(known, now):
     boots = Boots()
-    boots.why_stale(BOB, known)
-    assert "" == boots.why_stale(BOB, now)
+    boots.learn_unless_stale(BOB, known)
+    assert "" == boots.learn_unless_stale(BOB, now)
 
 
 @pytest.mark.parametrize(
@@ -49,62 +49,62 @@ def test_a_run_that_goes_on_from_the_known_one_is_taken(known, now):
 )
 def test_a_run_of_an_older_copy_is_not_taken(now, why):
     boots = Boots()
-    boots.why_stale(BOB, runs("a", "b"))
-    assert boots.why_stale(BOB, now).startswith(why)
-    assert "" == boots.why_stale(BOB, runs("a", "b", "c")), "the right one still is"
+    boots.learn_unless_stale(BOB, runs("a", "b"))
+    assert boots.learn_unless_stale(BOB, now).startswith(why)
+    assert "" == boots.learn_unless_stale(BOB, runs("a", "b", "c")), "the right one still is"
 
 
 def test_a_copy_that_has_not_taken_part_does_not_outdate_the_directory_that_was_copied():
     boots = Boots()
-    boots.why_stale(BOB, runs("a", "b"))
-    assert "" == boots.why_stale(BOB, runs("a", "b", "copy"), is_unconfirmed=True)
-    assert "" == boots.why_stale(BOB, runs("a", "b", "another copy"), is_unconfirmed=True)
+    boots.learn_unless_stale(BOB, runs("a", "b"))
+    assert "" == boots.learn_unless_stale(BOB, runs("a", "b", "copy"), is_unconfirmed=True)
+    assert "" == boots.learn_unless_stale(BOB, runs("a", "b", "another copy"), is_unconfirmed=True)
     assert ({BOB: Boot(3, "another copy")}, {BOB: Boot(2, "b")}) == (boots.known, boots.took_part)
-    assert boots.why_stale(BOB, runs("a", "x")), "an older one is outdated all the same"
-    assert "" == boots.why_stale(BOB, runs("a", "b", "c"))
+    assert boots.learn_unless_stale(BOB, runs("a", "x")), "an older one is outdated all the same"
+    assert "" == boots.learn_unless_stale(BOB, runs("a", "b", "c"))
     assert ({BOB: Boot(3, "c")}, {}) == (boots.known, boots.took_part)
-    assert boots.why_stale(BOB, runs("a", "b", "copy"), is_unconfirmed=True)
+    assert boots.learn_unless_stale(BOB, runs("a", "b", "copy"), is_unconfirmed=True)
 
 
 def test_a_copy_outdates_the_directory_that_was_copied_from_the_moment_it_takes_part():
     kept = []
     boots = Boots(known={BOB: Boot(2, "b")}, changed=lambda: kept.append(boots.took_part))
     copy = runs("a", "b", "copy")
-    boots.why_stale(BOB, copy, is_unconfirmed=True)
+    boots.learn_unless_stale(BOB, copy, is_unconfirmed=True)
     boots.takes_part(BOB, Boot(3, "another"))
-    assert "" == boots.why_stale(BOB, runs("a", "b", "c"), learn=False)
+    assert "" == boots.why_stale(BOB, runs("a", "b", "c"))
     boots.takes_part(BOB, copy[0])
     assert [{BOB: Boot(2, "b")}, {}] == kept
-    assert boots.why_stale(BOB, runs("a", "b", "c"))
-    boots.why_stale(BOB, copy, is_unconfirmed=True)
-    assert boots.why_stale(BOB, runs("a", "b", "c")), "a late greeting changes nothing"
+    assert boots.learn_unless_stale(BOB, runs("a", "b", "c"))
+    boots.learn_unless_stale(BOB, copy, is_unconfirmed=True)
+    assert boots.learn_unless_stale(BOB, runs("a", "b", "c")), "a late greeting changes nothing"
 
 
 def test_the_first_start_that_is_heard_of_may_be_that_of_a_copy():
     boots = Boots()
-    boots.why_stale(BOB, runs("a", "copy"), is_unconfirmed=True)
+    boots.learn_unless_stale(BOB, runs("a", "copy"), is_unconfirmed=True)
     again = Boots(known=boots.known, took_part=boots.took_part)
-    assert "" == again.why_stale(BOB, runs("a", "b"))
+    assert "" == again.learn_unless_stale(BOB, runs("a", "b"))
 
 
 def test_what_is_known_is_kept_when_it_is_news():
     kept: list[dict] = []
     boots = Boots(changed=lambda: kept.append(boots.known))
     for heard in (runs("a"), runs("a"), runs("a", "b"), runs("a", "x"), ()):
-        boots.why_stale(BOB, heard)
+        boots.learn_unless_stale(BOB, heard)
     assert [{BOB: Boot(1, "a")}, {BOB: Boot(2, "b")}] == kept
 
 
 def test_what_was_known_before_a_restart_counts():
     boots = Boots(known={BOB: Boot(2, "b")})
-    assert boots.why_stale(BOB, runs("a", "x"))
+    assert boots.learn_unless_stale(BOB, runs("a", "x"))
 
 
 def test_the_latest_incarnations_of_a_node_are_remembered():
     boots = Boots()
     for incarnation in range(INCARNATIONS_KEPT + 3):
-        boots.why_stale(peer(2, incarnation=incarnation), runs("a"))
-    boots.why_stale(CAROL, runs("c"))
+        boots.learn_unless_stale(peer(2, incarnation=incarnation), runs("a"))
+    boots.learn_unless_stale(CAROL, runs("c"))
     assert {*(peer(2, incarnation=incarnation) for incarnation in range(3, INCARNATIONS_KEPT + 3)), CAROL} == set(
         boots.known
     )
@@ -113,9 +113,9 @@ def test_the_latest_incarnations_of_a_node_are_remembered():
 def test_an_incarnation_that_is_seen_again_is_not_the_oldest_any_more():
     boots = Boots()
     for incarnation in range(INCARNATIONS_KEPT):
-        boots.why_stale(peer(2, incarnation=incarnation), runs("a"))
-    boots.why_stale(peer(2, incarnation=0), runs("a", "b"))
-    boots.why_stale(peer(2, incarnation=99), runs("a"))
+        boots.learn_unless_stale(peer(2, incarnation=incarnation), runs("a"))
+    boots.learn_unless_stale(peer(2, incarnation=0), runs("a", "b"))
+    boots.learn_unless_stale(peer(2, incarnation=99), runs("a"))
     assert (True, False) == (peer(2, incarnation=0) in boots.known, peer(2, incarnation=1) in boots.known)
 
 
@@ -123,15 +123,15 @@ def test_made_up_nodes_do_not_fill_the_memory(monkeypatch):
     monkeypatch.setattr("raft_engine.transport.rollback_detection.KNOWN_MAX", 3)
     boots = Boots()
     for node_id in range(2, 9):
-        assert "" == boots.why_stale(peer(node_id), runs("a"))
+        assert "" == boots.learn_unless_stale(peer(node_id), runs("a"))
     assert [2, 3, 4] == [known.node_id for known in boots.known]
 
 
 def test_each_peer_and_each_incarnation_has_its_own_runs():
     boots = Boots()
-    boots.why_stale(BOB, runs("a", "b"))
-    assert "" == boots.why_stale(CAROL, runs("x"))
-    assert "" == boots.why_stale(peer(2, incarnation=1), runs("x"))
+    boots.learn_unless_stale(BOB, runs("a", "b"))
+    assert "" == boots.learn_unless_stale(CAROL, runs("x"))
+    assert "" == boots.learn_unless_stale(peer(2, incarnation=1), runs("x"))
 
 
 def test_the_addresses_of_members_are_stored_when_they_change():

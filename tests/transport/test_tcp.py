@@ -258,7 +258,7 @@ async def test_a_node_that_is_excluded_itself_fences_no_other(start):
     """Its directory may be the older copy of the two."""
     known = run("a")
     known.is_muted = lambda: True
-    known.why_stale(BOB, run("b1", "b2").mine)
+    known.learn_unless_stale(BOB, run("b1", "b2").mine)
     alice, _ = await start(ALICE, boots=known)
     mine = run("b1", "another b2")
     bob, events = await start(BOB, boots=mine)
@@ -271,7 +271,7 @@ async def test_a_late_message_of_a_replaced_process_is_no_rollback(start):
     known = run("a")
     alice, events = await start(ALICE, boots=known)
     bob, _ = await start(BOB, boots=run("b1"))
-    known.why_stale(BOB, run("b1", "b2").mine)  # its successor was heard of first
+    known.learn_unless_stale(BOB, run("b1", "b2").mine)  # its successor was heard of first
     alice.set_peers({BOB: address(bob.listening_on)})
     assert "is refused: " in (await events.losses.get())[1]
     await bob.close()
@@ -292,7 +292,7 @@ async def test_a_wiped_node_follows_a_start_that_it_cannot_verify_but_does_not_v
     bob.send(ALICE, vote)
     bob.send(ALICE, request(1))
     assert (BOB, request(1)) == await events.messages.get()
-    known.why_stale(BOB, clone.mine)  # it answered at the member's address
+    known.learn_unless_stale(BOB, clone.mine)  # it answered at the member's address
     bob.send(ALICE, vote)
     assert (BOB, vote) == await events.messages.get()
 

@@ -70,7 +70,7 @@ class Handshakes:
         if not self.boots.is_unconfirmed():
             other.handshakes.boots.takes_part(node.me, self.boots.mine[0])
         theirs = other.handshakes.boots
-        stale = self.boots.why_stale(other.me, theirs.mine, is_unconfirmed=theirs.is_unconfirmed())
+        stale = self.boots.learn_unless_stale(other.me, theirs.mine, is_unconfirmed=theirs.is_unconfirmed())
         if not stale:
             self._stale_counts.pop(other.me, None)
             self.boots.accepted(other.me)
@@ -88,7 +88,7 @@ class Handshakes:
         peer = dialer.me
         if self._is_member(peer) and not self.boots.is_known(peer, lineage) and not self._is_at_its_address(peer, lineage):
             return False
-        stale = self.boots.why_stale(peer, lineage, learn=False)
+        stale = self.boots.why_stale(peer, lineage)
         if stale:
             if dialer.handshakes is not None and dialer.handshakes.boots.mine == lineage and not self.boots.is_muted():
                 dialer.handshakes.boots.refused(self._node.me, stale)
@@ -115,7 +115,7 @@ class Handshakes:
         answer = self._node.ask_address(peer.node_id)
         if answer is None:
             return self._is_wiped
-        return self.boots.is_at_its_address(peer, lineage, *answer)
+        return self.boots.learn_if_at_its_address(peer, lineage, *answer)
 
     def accepts_message(self, sender: Process, lineage: Lineage, message: Message) -> bool:
         """Return whether a message from this start of the sender is accepted. Answers must come
