@@ -178,6 +178,7 @@ def _address(name: str, value: object) -> NodeAddress:
 
 
 def _addresses_by(key_check: Callable[[str, Any], T], name: str, value: Any) -> dict[T, NodeAddress]:
+    """Return a mapping whose values are addresses, and whose keys have passed `key_check`."""
     try:
         addresses = dict(value or {})
     except (TypeError, ValueError):

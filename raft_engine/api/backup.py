@@ -39,6 +39,7 @@ PIECE_BYTES: Final = 128 * 1024
 SNAPSHOT_WAIT_S: Final = 86400.0
 """Effectively unlimited: the wait ends when the caller stops waiting for the backup."""
 _HOLDS_MAX: Final = 10
+"""How often a backup tries to hold the newest snapshot, which a newer one may replace at any moment."""
 
 
 class ClusterNames(NamedTuple):
@@ -79,7 +80,7 @@ class Backup:
         self.is_closed = False
         self._snapshot = snapshot
         self._header = encode_header(description)
-        self._end_at = len(self._header) + size_bytes
+        self._trailer_at = len(self._header) + size_bytes
         checksum = BackupChecksum()
         checksum.update(self._header)
         pacer = Pacer()
@@ -92,10 +93,11 @@ class Backup:
             pacer.pause()
             return piece
 
+        # Reading the chunks verifies them, and `read_at` adds them to the checksum.
         for _chunk in read_chunks(read_at, size_bytes, "the snapshot"):
             pass
-        assert checksum.size_bytes == self._end_at, "every byte was read once"
-        self._end = checksum.end()
+        assert checksum.size_bytes == self._trailer_at, "every byte was read once"
+        self._trailer = checksum.end()
         self.size_bytes = checksum.size_bytes
         self.sha256 = checksum.sha256
 
@@ -109,16 +111,17 @@ class Backup:
         Raises:
             StorageError: The backup is closed.
         """
+        # The file is the header, the snapshot and the trailer. The range may touch each of them.
         pieces = [self._header[offset : offset + count]]
         begin = max(offset, len(self._header))
-        end = min(offset + count, self._end_at)
+        end = min(offset + count, self._trailer_at)
         if begin < end:
             piece = self._snapshot.read(begin - len(self._header), end - begin)
             if len(piece) != end - begin:
                 raise StorageError("the snapshot file was truncated while the backup was reading it", path="the snapshot")
             pieces.append(piece)
-        if offset + count > self._end_at:
-            pieces.append(self._end[max(0, offset - self._end_at) : offset + count - self._end_at])
+        if offset + count > self._trailer_at:
+            pieces.append(self._trailer[max(0, offset - self._trailer_at) : offset + count - self._trailer_at])
         return b"".join(pieces)
 
     def __iter__(self) -> Iterator[bytes]:
@@ -157,7 +160,12 @@ class _ShippedSnapshot:
 
 @dataclass(eq=False, repr=False)
 class BackupMaker:
-    """Creates the backups of one engine, and closes them when the engine stops."""
+    """Creates the backups of one engine, and closes them when the engine stops.
+
+    Attributes:
+        hold_present: Builds a full snapshot of the present state. It is used if the newest snapshot
+            is a point, which has no data.
+    """
 
     me: PeerId
     snapshots: SnapshotStorage
@@ -196,7 +204,7 @@ class BackupMaker:
             with on_error(snapshot.close):
                 return Backup(describe(meta.last_log_id, meta.membership), snapshot, meta.size_bytes, abandoned)
 
-        return await self._opened(work, abandoned)
+        return await self._open_in_thread(work, abandoned)
 
     async def stream(
         self,
@@ -220,6 +228,9 @@ class BackupMaker:
             raise Refused(
                 Refusal(RefusalCode.BLANK, f"node {self.me.node_id} has applied nothing yet, so there is nothing to back up")
             )
+        # The description needs the membership at the view's last entry, but only the newest one is
+        # available. So take views until one is not older than that membership. A damaged node may
+        # apply nothing more, so its first view has to do.
         while True:
             if skip_damaged:
                 view, left_out = await in_thread(store.intact_view)
@@ -230,10 +241,10 @@ class BackupMaker:
             if skip_damaged or membership.log_id.index <= view.last_applied.index:
                 break
             view.close()  # the membership has changed since the view was taken
-            await membership_after(membership.log_id)
+            await membership_after(membership.log_id)  # wait until the change is applied
         description = msgspec.structs.replace(describe(view.last_applied, membership), left_out=left_out)
         work = partial(BackupStream, description, store, view)
-        return await self._opened(work, threading.Event())
+        return await self._open_in_thread(work, threading.Event())
 
     async def _begin(
         self, backup_id: str, confirm: Callable[[], Awaitable[object]] | None
@@ -257,7 +268,8 @@ class BackupMaker:
             program=f"raft_engine {__version__}",
         )
 
-    async def _opened(self, work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
+    async def _open_in_thread(self, work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
+        """Return the backup that `work` makes, and remember to close it when the engine stops."""
         backup = await _make_in_thread(work, abandoned)
         self._open = [backup, *(other for other in self._open if not other.is_closed)]
         if self._over.is_set():
@@ -293,11 +305,11 @@ def kind_of(state_machine: StateMachine) -> str:
     """Return the name of this kind of state: the machine's `backup_kind`, or else the name of the
     application's class.
     """
-    found: object = state_machine
-    while type(found).__module__.startswith("raft_engine.") and hasattr(found, "inner"):
-        found = found.inner
-    kind = type(found)
-    return str(getattr(found, "backup_kind", f"{kind.__module__}.{kind.__qualname__}"))
+    machine: object = state_machine
+    while type(machine).__module__.startswith("raft_engine.") and hasattr(machine, "inner"):
+        machine = machine.inner  # look inside the engine's own wrappers
+    kind = type(machine)
+    return str(getattr(machine, "backup_kind", f"{kind.__module__}.{kind.__qualname__}"))
 
 
 async def _make_in_thread(work: Callable[[], _Made], abandoned: threading.Event) -> _Made:

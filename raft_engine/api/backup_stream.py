@@ -72,7 +72,10 @@ class BackupStream:
         self._changed = threading.Condition()
         self._pieces: deque[tuple[int, bytes]] = deque()
         """The bytes in memory, with their offsets."""
-        self._made_bytes = self._read_from = 0
+        self._made_bytes = 0
+        """How many bytes have been encoded."""
+        self._read_from = 0
+        """The highest offset at which a read has begun."""
         self._spool: IO[bytes] | None = None
         """The temporary file, which holds the bytes from `_spooled_from` on."""
         self._spooled_from = 0
@@ -162,10 +165,15 @@ class BackupStream:
         return chain([encode_header(self.description)], encode_snapshot(meta, encode_state(view)))
 
     def _wait_for_reader(self) -> None:
+        """Block while the encoding is far enough ahead of the reader.
+
+        If the store wants its view back meanwhile, open the temporary file instead. Nothing waits
+        from then on.
+        """
         with self._changed:
             while self._spool is None and self._made_bytes >= self._read_from + AHEAD_BYTES and not self.is_closed:
                 if (directory := self._store.spool_directory()) is not None:
-                    with suppress(SnapshotDeferred):
+                    with suppress(SnapshotDeferred):  # there is no space for the file
                         require_space(Files(), directory, self.size_bytes - self._made_bytes)
                         self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
                         self._directory = directory
@@ -174,17 +182,20 @@ class BackupStream:
                 self._changed.wait(_LOOK_EVERY_S)
 
     def _add(self, piece: bytes) -> None:
+        """Append an encoded piece to the temporary file or to memory, and wake the reader."""
         if self._spool is not None:
             self._spool.write(piece)
             self._spool.flush()
-            if self._made_bytes % WRITE_BEHIND_BYTES + len(piece) >= WRITE_BEHIND_BYTES:
+            has_crossed_step = self._made_bytes % WRITE_BEHIND_BYTES + len(piece) >= WRITE_BEHIND_BYTES
+            if has_crossed_step:
                 write_behind(self._spool.fileno())
                 require_space(Files(), self._directory, 0, self._made_bytes - self._spooled_from)
         with self._changed:
             if self._spool is None:
                 self._pieces.append((self._made_bytes, piece))
+                # Drop the oldest piece while it ends, where the next one begins, far behind the reader.
                 while len(self._pieces) > 1 and self._pieces[1][0] <= self._read_from - BEHIND_BYTES:
                     self._pieces.popleft()
             self._made_bytes += len(piece)
-            self.size_bytes = max(self.size_bytes, self._made_bytes + 1)
+            self.size_bytes = max(self.size_bytes, self._made_bytes + 1)  # the estimate must show that more follows
             self._changed.notify_all()

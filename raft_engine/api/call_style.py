@@ -137,6 +137,7 @@ class _Blocking:
         return call
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
+        # The coroutine never suspends, so its first step runs it to the end.
         try:
             work.send(None)
         except StopIteration as end:

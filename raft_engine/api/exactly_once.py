@@ -7,8 +7,9 @@ sent.
     await session.write(b"5")
 
 A client opens a session, whose id is the index of the entry that opened it. The client numbers its
-writes. Each write also reports the number below which the client has received all results. The
-results that the client may still request are part of the replicated state and of every snapshot, so
+writes. Each write also reports its *floor*, the number below which the client has received all results.
+
+The results that the client may still request are part of the replicated state and of every snapshot, so
 any later leader answers a repeated write with the original result. Writes of a dropped session are
 refused, because they might be repetitions. Source: dissertation 6.3.
 """
@@ -32,6 +33,7 @@ MARK: Final = bytes.fromhex("f1a75e5510a1d3c9")
 random constant, so other data begins with it by chance only once in 2**64.
 """
 _WRITE: Final = struct.Struct("<8sQQQ")
+"""The prefix of a numbered write: `MARK`, the session, the number and the floor."""
 _LENGTH: Final = struct.Struct("<Q")
 OPEN: Final = MARK
 """The data of the entry that opens a session."""
@@ -169,7 +171,7 @@ class ExactlyOnce:
 
     def _check(self, data: bytes) -> None:
         """Let the wrapped machine check the data that it will get."""
-        assert isinstance(self.inner, ChecksWrites), "otherwise this is no method"
+        assert isinstance(self.inner, ChecksWrites), "`check` is set only if the wrapped machine has one"
         if data != OPEN:
             numbered = split_data(data)
             if numbered is not None:
@@ -201,29 +203,35 @@ class ExactlyOnce:
             session's id.
         """
         results: list[object] = []
-        given: list[Entry] = []
+        # The entries for the wrapped machine are collected, so that it applies them in one call.
+        collected: list[Entry] = []
+        # For each new write among them, by session and number: its position in `results`.
         unanswered: dict[tuple[int, int], int] = {}
         for entry in entries:
             write = split(entry)
             if write is not None and write[:2] in unanswered:
                 # A write is repeated within one batch, so the result of its first copy is needed
                 # now.
-                self._give(given, unanswered, results)
-            given.append(self._judge(entry, write, results, unanswered))
-        self._give(given, unanswered, results)
+                self._apply_collected(collected, unanswered, results)
+            collected.append(self._prepare(entry, write, results, unanswered))
+        self._apply_collected(collected, unanswered, results)
         return results
 
-    def _judge(
+    def _prepare(
         self,
         entry: Entry,
         write: tuple[int, int, int, bytes] | None,
         results: list[object],
         unanswered: dict[tuple[int, int], int],
     ) -> Entry:
-        """Add the known result of `entry`, and return the entry for the wrapped machine."""
+        """Append one item to `results`, and return what the wrapped machine gets in place of `entry`.
+
+        If the session table decides the result, the wrapped machine gets a blank entry. Otherwise
+        the item is the placeholder `_FROM_INNER`.
+        """
         if write is None:
             if entry.kind != EntryKind.NORMAL or entry.data != OPEN:
-                results.append(_ASK)
+                results.append(_FROM_INNER)
                 return entry
             self.table.open(entry.index)
             results.append(entry.index)
@@ -234,20 +242,22 @@ class ExactlyOnce:
             results.append(result)
             return _blank(entry)
         unanswered[session, serial] = len(results)
-        results.append(_ASK)
+        results.append(_FROM_INNER)
         return make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, data)
 
-    def _give(self, given: list[Entry], unanswered: dict[tuple[int, int], int], results: list[object]) -> None:
-        """Apply the collected entries and fill in their results."""
-        if not given:
+    def _apply_collected(
+        self, collected: list[Entry], unanswered: dict[tuple[int, int], int], results: list[object]
+    ) -> None:
+        """Apply the collected entries, fill in their results, and empty `collected` and `unanswered`."""
+        if not collected:
             return
-        first = len(results) - len(given)
-        for position, result in enumerate(self.inner.apply(given), first):
-            if results[position] is _ASK:
+        first = len(results) - len(collected)
+        for position, result in enumerate(self.inner.apply(collected), first):
+            if results[position] is _FROM_INNER:
                 results[position] = result
         for (session, serial), position in unanswered.items():
             self.table.keep(session, serial, results[position])
-        given.clear()
+        collected.clear()
         unanswered.clear()
 
     def snapshot(self) -> Iterator[bytes]:
@@ -269,17 +279,18 @@ class ExactlyOnce:
         """
         rest = iter(chunks)
         head = _read(rest, b"", _LENGTH.size, last_log_id)
-        size = _LENGTH.size + _LENGTH.unpack_from(head)[0]
-        head = _read(rest, head, size, last_log_id)
+        (table_bytes,) = _LENGTH.unpack_from(head)
+        table_end = _LENGTH.size + table_bytes
+        head = _read(rest, head, table_end, last_log_id)
         try:
-            self.table.replace(head[_LENGTH.size : size])
+            self.table.replace(head[_LENGTH.size : table_end])
         except ValueError as error:
             raise Damaged(str(error), path=f"snapshot {last_log_id}") from error
 
-        self.inner.restore(prefixed(head[size:] or None, rest), last_log_id)
+        self.inner.restore(prefixed(head[table_end:] or None, rest), last_log_id)
 
 
-_ASK: Final = object()
+_FROM_INNER: Final = object()
 """A placeholder for a result of the wrapped machine."""
 
 

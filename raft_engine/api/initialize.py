@@ -55,6 +55,8 @@ def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress
         log.append([entry])
         log.sync()
         return True
-    if state.purged == BEFORE_LOG and log.read(LogIndex(0), LogIndex(1), len(entry.record)) != [entry]:
-        raise NotAllowed(f"the log of node {me} begins with other members than those given, and ends with {state.last}")
+    if state.purged == BEFORE_LOG:  # otherwise the first entry is gone, and cannot be compared
+        first_entries = log.read(LogIndex(0), LogIndex(1), len(entry.record))  # after 0, up to 1, at most these bytes
+        if first_entries != [entry]:
+            raise NotAllowed(f"the log of node {me} begins with other members than those given, and ends with {state.last}")
     return False

@@ -25,6 +25,7 @@ from raft_engine.types.vote import Vote
 logger = logging.getLogger("raft_engine.runtime.leader_watch")
 
 LONG_S = 3600.0
+"""The time limit of one wait for a change. The wait is then repeated."""
 Seen = TypeVar("Seen")
 
 
@@ -162,6 +163,7 @@ class LeadershipWatch:
         self._start = start
         self._stop = stop
         self._leading: tuple[Term, asyncio.Task[None]] | None = None
+        """While this node leads: the term, and the task that runs `start`."""
         self._task = asyncio.create_task(self._follow(watch), name="raft-leadership-watch")
 
     async def close(self) -> None:
@@ -175,16 +177,19 @@ class LeadershipWatch:
                 await self._change(leads_since(metrics))
         finally:
             if self._leading is not None:
-                await _cancel(self._leading[1])
+                _term, work = self._leading
+                await _cancel(work)
 
-    async def _change(self, now: Term | None) -> None:
-        if self._leading is not None and self._leading[0] != now:
+    async def _change(self, led_term: Term | None) -> None:
+        """Call `stop` for an earlier term, and then `start` for `led_term`, in which this node leads now."""
+        if self._leading is not None:
             term, work = self._leading
-            await _cancel(work)
-            self._leading = None
-            await _call(self._stop, term)
-        if now is not None and self._leading is None:
-            self._leading = now, asyncio.create_task(_call(self._start, now), name=f"raft-leading-{now}")
+            if term != led_term:
+                await _cancel(work)
+                self._leading = None
+                await _call(self._stop, term)
+        if led_term is not None and self._leading is None:
+            self._leading = led_term, asyncio.create_task(_call(self._start, led_term), name=f"raft-leading-{led_term}")
             # Let a callback that never awaits finish before the next change.
             await asyncio.sleep(0)
 

@@ -306,14 +306,15 @@ class Raft(Writes, EngineView):
         named_voters = {*(voters or ()), *add_voters}
         promotes_new_learner = any(peer.node_id in named_voters for peer in add_learners or ())
         if blocking and promotes_new_learner:
+            # First add the learners and wait for them. The rest of the request is the second change.
             deadline = asyncio.get_running_loop().time() + wait_s
             joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
             if not joined.observed:
                 return joined
-            seen = joined.effective["log_id"]
-            assert isinstance(seen, LogId), seen
+            joined_at = joined.effective["log_id"]
+            assert isinstance(joined_at, LogId), joined_at
             add_learners = None
-            expect = Expectation(membership_log_id=seen)
+            expect = Expectation(membership_log_id=joined_at)
             wait_s = max(0.0, deadline - asyncio.get_running_loop().time())
         outcome = await self._ask(
             lambda ticket: MembershipChangeRequested(
@@ -426,7 +427,7 @@ class Raft(Writes, EngineView):
     def _check_trusted(self) -> None:
         """Refuse every backup, even a stale one, if the state may be wrong although its checksums match."""
         if self._loop.damage is not None and self._loop.damage.fitness is Fitness.UNTRUSTED:
-            check_in_service(self.metrics())
+            check_in_service(self.metrics())  # raises, because an untrusted node is out of service
 
     def set_runtime_flags(self, flags: RuntimeFlags) -> None:
         """Replace all timer switches with `flags`, until the engine restarts.

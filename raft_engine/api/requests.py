@@ -42,6 +42,7 @@ class Requests:
     async def _wait_for(
         self, submit: Callable[[Done], Ticket], wait_s: float, as_error: Callable[[Refusal], RaftError]
     ) -> Outcome:
+        """Call `submit` with a callback on the engine's loop, and return the outcome that the callback gets."""
         if not self._home.is_current:
             return await self._home.run(lambda: self._wait_for(submit, wait_s, as_error))
         self._check_running()
@@ -61,7 +62,7 @@ class Requests:
         return outcome
 
     def _give_up(self, ticket: Ticket, timeout_s: float | None) -> Refusal:
-        """Return the outcome of a request that has timed out."""
+        """Withdraw a request that has timed out, and return its outcome."""
         return not_taken(timeout_s) if self._loop.withdraw(ticket) else timed_out(timeout_s, self.why_not_committed())
 
     def _error(self, refusal: Refusal, as_error: Callable[[Refusal], RaftError]) -> RaftError:

@@ -148,27 +148,34 @@ async def until_answered(
 
     After the timeout, raise the last `OutcomeUnknown` if there was one, and otherwise the last
     refusal.
+
+    Args:
+        cause: Returns why no answer may come, for the error message.
+        scale: The factor for the time limit of each attempt.
     """
     now = style.now
     deadline = now() + timeout_s
     attempt_s = ATTEMPT_S * scale
-    unknown: OutcomeUnknown | None = None
+    unknown: OutcomeUnknown | None = None  # set once an attempt may have been applied
     while True:
-        trouble: RaftError
+        final_error: RaftError  # what to raise if no time is left for another attempt
         try:
-            return await send(data, min(deadline - now(), attempt_s)), unknown is not None
+            answer = await send(data, min(deadline - now(), attempt_s))
         except (TimeoutError, OutcomeUnknown) as error:
             attempt_s *= 2
             if isinstance(error, TimeoutError) or error.code is RefusalCode.TIMED_OUT:
-                trouble = unknown = OutcomeUnknown(timed_out(timeout_s, cause()))
+                unknown = OutcomeUnknown(timed_out(timeout_s, cause()))
             else:
-                trouble = unknown = error
+                unknown = error
+            final_error = unknown
         except (ForwardToLeader, Overloaded) as error:
-            trouble = unknown or error
+            final_error = unknown or error
         except RaftError as error:
             if unknown is None or isinstance(error, Fatal):
                 raise
             raise unknown from error  # the error refuses this attempt, and says nothing about the earlier attempts
+        else:
+            return answer, unknown is not None
         if now() + RETRY_S >= deadline:
-            raise trouble
+            raise final_error
         await style.sleep(RETRY_S)

@@ -37,6 +37,9 @@ WAIT_S = 5.0
 logger = logging.getLogger("raft_engine.engine")
 
 Ask = Callable[[Callable[[Ticket], Event], float, Callable[[Refusal], RaftError]], Awaitable[Outcome]]
+"""A function like `Requests._ask`. It takes a function that makes the event for a ticket, the wait
+in seconds, and a function that makes the exception for a refusal.
+"""
 
 
 class Trigger:
@@ -137,16 +140,16 @@ class Trigger:
             StorageFailed: The entries were purged, but a spare file could not be deleted.
         """
         log = self._log()
-        until = time.monotonic() + wait_s
-        before = log.removed_bytes if isinstance(log, SegmentLog) else 0
+        deadline = time.monotonic() + wait_s
+        removed_before = log.removed_bytes if isinstance(log, SegmentLog) else 0
         outcome = await self._trigger(
             lambda ticket: PurgeLogRequested(ticket, LogIndex(upto), strict, wait_s * 1000, expect), wait_s
         )
         if not isinstance(log, SegmentLog):
             return outcome
-        left_s = min(until - time.monotonic(), WAIT_S)
+        left_s = min(deadline - time.monotonic(), WAIT_S)
         freed = await in_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
-        freed += log.removed_bytes - before
+        freed += log.removed_bytes - removed_before
         if not outcome.observed:
             return outcome
         return replace(outcome, changed=outcome.changed or freed > 0, effective=outcome.effective | {"freed_bytes": freed})

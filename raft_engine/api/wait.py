@@ -98,13 +98,15 @@ class Wait:
         """Return once this node has applied everything that a leader has committed. Use it after a
         restart or a wipe.
         """
-        need: int | None = None
+        goal: int | None = None
 
         def holds(seen: RaftMetrics) -> bool:
-            nonlocal need
-            if need is None and seen.leader is not None and seen.committed.term == seen.term > 0:
-                need = seen.committed.index
-            return need is not None and seen.recovery is None and seen.applied.index >= need
+            nonlocal goal
+            # The goal is the first commit index of the current term that this node sees. That index
+            # covers everything that earlier leaders have committed.
+            if goal is None and seen.leader is not None and seen.committed.term == seen.term > 0:
+                goal = seen.committed.index
+            return goal is not None and seen.recovery is None and seen.applied.index >= goal
 
         return await self.metrics(holds, "all committed entries to be known and applied")
 

@@ -40,6 +40,7 @@ FORMER_LEADER_S = 2.0
 """How long a former leader has to answer the writes that it was sent. After a transfer of leadership,
 it knows their outcomes at once."""
 _NOT_DONE: Final = frozenset({RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER, RefusalCode.NO_QUORUM, RefusalCode.OVERLOADED})
+"""The refusals of a leader that prove that it has not appended the write."""
 
 
 class Attempt:
@@ -161,14 +162,15 @@ class WriteForwarder(ABC):
         return reply.log_id, reply.result
 
     def _connection_to(self, address: str) -> ForwardingConnection:
-        known = self._connection
-        if known is not None:
-            if known.address != address:
-                known.retire(FORMER_LEADER_S)
-            elif known.is_reusable:
-                return known
+        """Return a connection to `address`. Retire the current connection if it cannot be used."""
+        current = self._connection
+        if current is not None:
+            if current.address != address:
+                current.retire(FORMER_LEADER_S)
+            elif current.is_reusable:
+                return current
             else:
-                known.retire()
+                current.retire()
         self._connection = ForwardingConnection(address, self._tls)
         return self._connection
 
@@ -192,8 +194,9 @@ def _address_of_leader(seen: Outline | RaftMetrics) -> str | None:
 
 
 def _error(reply: ForwardedReply) -> RaftError:
+    """Return the exception for a leader's refusal. In doubt, the outcome is unknown."""
     code = reply.code or RefusalCode.OUTCOME_UNKNOWN
-    if code is RefusalCode.TARGET_REFUSED:
+    if code is RefusalCode.TARGET_REFUSED:  # the leader has rejected the data
         return Rejected(reply.detail)
     if code not in _NOT_DONE:
         code = RefusalCode.OUTCOME_UNKNOWN

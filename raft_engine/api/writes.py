@@ -50,7 +50,8 @@ class Writes(Requests):
         if self._loop.is_over:
             raise self._stopped()
         if get_ident() != self._thread:
-            self._home.check("await raft.client_write(data)")
+            self._home.check("await raft.client_write(data)")  # raises
+        # This repeats the tests of `_check_data`, which saves that call for an ordinary write.
         if not isinstance(data, bytes) or len(data) > DATA_BYTES_MAX or self._check is not None:
             self._check_data(data)
         return self._loop.write(data, done)
@@ -196,7 +197,7 @@ class Writes(Requests):
         expect = expectation("expect", expect)
         try:
             loop = asyncio.get_running_loop()
-        except RuntimeError:
+        except RuntimeError:  # there is no event loop here; in another thread, `check` raises a clearer error
             self._home.check("await raft.client_write(data), or raft_engine.sync")
             raise
         committed: asyncio.Future[Outcome] = loop.create_future()
@@ -274,6 +275,7 @@ class Writes(Requests):
             if datas:
                 await wait_set(all_done, timeout_s)
         finally:
+            # A write that has timed out, but still waits to be appended, is withdrawn and has no effect.
             withdrawn = [self._loop.withdraw(ticket) for ticket in tickets]
 
         def unanswered(*, was_withdrawn: bool) -> Refusal:

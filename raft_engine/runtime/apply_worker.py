@@ -8,14 +8,20 @@ long.
 - A state machine that may take long (`MayTakeLong`) is called in a thread.
 - Entries that are no longer in memory are first read by a thread.
 
-A thread saves a point, or writes a snapshot from a view of the state, while more entries are
-applied. A received snapshot is also restored by a thread; no entries are applied meanwhile. Both
-kinds of work are abandoned when the engine ends, because the next start does not need them. A point
-has no data, so other threads take views of the present state between two batches of entries. An
-exception of the state machine ends the engine, because the state may then differ from the state of
-other nodes. There are two exceptions. An error during a snapshot only raises an alarm, until a
-later snapshot succeeds. After damage or a failed read, if the `DamageListener` agrees, no more
-entries are applied but the node continues to vote.
+Snapshots:
+- A thread saves a point (`durable_points`), or writes a snapshot from a view of the state, while more
+  entries are applied.
+- A thread restores a received snapshot. No entries are applied meanwhile.
+- Both kinds of work are abandoned when the engine ends, because the next start does not need them.
+- A point has no data. So a thread that needs the data, for a follower or a backup, takes a view of
+  the present state between two batches of entries.
+
+An error of the state machine ends the engine, because the state may then differ from the state of
+other nodes. Two kinds of error do not:
+- An error while a snapshot is built only raises an alarm, until a later snapshot succeeds.
+- After damage or a failed read, the worker *halts* if the `DamageListener` agrees. It then applies no
+  more entries, but the node continues to vote.
+
 Source: openraft `core/sm/`; dissertation 5.1.
 """
 
@@ -105,7 +111,7 @@ class ApplyWorker:
         self._counters = counters or Counters()
         self._state_machine = state_machine
         self._may_take_long = state_machine.may_take_long if isinstance(state_machine, MayTakeLong) else _never
-        self._is_watched = not isinstance(state_machine, MayTakeLong)
+        self._warns_if_slow = not isinstance(state_machine, MayTakeLong)
         """Whether to warn if the state machine occupies the event loop for long."""
         self._snapshots = snapshots
         self.points = Points(state_machine, snapshots)
@@ -121,9 +127,10 @@ class ApplyWorker:
         self._is_partial = False
         """Whether the state may hold a part of the entries after `_applied`, because applying them failed."""
         self._queue: deque[StateMachineCommand] = deque()
-        self._found: list[Entry] = []
+        self._read_ahead: list[Entry] = []
         """The next entries to apply, if they had to be read from the log."""
         self._busy = False
+        """Whether the queue waits for a thread, or for the next turn of the event loop. `_go_on` ends the wait."""
         self._building = False
         self._is_abandoned = False
         self.restoring: RestoringMetrics | None = None
@@ -192,6 +199,7 @@ class ApplyWorker:
     # -- applying ----------------------------------------------------------------------------------
 
     def _apply_next_piece(self, command: Apply) -> None:
+        """Apply the next few entries of `command`, or begin to read them from the log."""
         after = self._applied.index
         assert after >= command.after, f"a gap: applied up to {after}, the next entries begin after {command.after}"
         if after >= command.upto.index:
@@ -200,21 +208,21 @@ class ApplyWorker:
             self._queue.popleft()
             return
         upto = min(command.upto.index, after + PIECE_ENTRIES)
-        if self._found:
-            piece = _first_piece(self._found)
-            self._found = self._found[len(piece) :]
+        if self._read_ahead:
+            piece = _first_piece(self._read_ahead)
+            self._read_ahead = self._read_ahead[len(piece) :]
         elif (cached := self._cache.read_piece(after, upto, PIECE_BYTES)) is not None:
-            piece = cached[0]
+            piece, _size_bytes = cached
         else:
             self._busy = True
             on_disk = LogIndex(self._cache.upto_on_disk(upto))
-            self._threads.run(partial(self._log.read, LogIndex(after), on_disk, READ_BYTES), self._apply_found)
+            self._threads.run(partial(self._log.read, LogIndex(after), on_disk, READ_BYTES), self._on_entries_read)
             return
-        if self._may_take_long() or self._gate.locked():
+        if self._may_take_long() or self._gate.locked():  # the event loop must not wait for the lock
             self._apply_in_thread(piece)
             return
         try:
-            results = self._apply_watched(piece) if self._is_watched else self._apply(piece)
+            results = self._apply_timed(piece) if self._warns_if_slow else self._apply(piece)
         except NeedsThread:
             self._apply_in_thread(piece)
             return
@@ -223,12 +231,12 @@ class ApplyWorker:
                 raise
             return
         self._note_applied(piece, results)
-        if self._applied.index < command.upto.index:
+        if self._applied.index < command.upto.index:  # let other work run before the next piece
             self._busy = True
             self._threads.soon(self._go_on)
 
-    def _apply_found(self, entries: list[Entry]) -> None:
-        self._found = entries
+    def _on_entries_read(self, entries: list[Entry]) -> None:
+        self._read_ahead = entries
         self._go_on()
 
     def _apply_in_thread(self, entries: list[Entry]) -> None:
@@ -248,13 +256,13 @@ class ApplyWorker:
             raise results
         self._go_on()
 
-    def _apply_watched(self, entries: list[Entry]) -> Sequence[object]:
+    def _apply_timed(self, entries: list[Entry]) -> Sequence[object]:
         """Call `_apply`, and log a warning once if it delayed heartbeats."""
         begun = time.monotonic()
         results = self._apply(entries)
         took_s = time.monotonic() - begun
         if took_s >= LONG_S:
-            self._is_watched = False
+            self._warns_if_slow = False
             logger.warning(
                 "the state machine blocked the event loop for %.0f ms while applying %s, which delayed heartbeats; if it may take long, "
                 "give it a method may_take_long() that returns True: it is then called in a thread",
@@ -298,6 +306,11 @@ class ApplyWorker:
     # -- snapshots ---------------------------------------------------------------------------------
 
     def _build(self) -> None:
+        """Begin to build a snapshot.
+
+        No entry may be applied while the view of the state is taken. The view is then written by a
+        thread, while the queue goes on.
+        """
         self._queue.popleft()
         self._building = True
         applied = self._applied
@@ -327,7 +340,7 @@ class ApplyWorker:
             try:
                 write(take_view())
             except NeedsThread:
-                pass
+                pass  # take the view in a thread instead
             else:
                 return
         self._busy = True
@@ -364,7 +377,7 @@ class ApplyWorker:
         self._busy = True
         chunk = command.chunk
 
-        def checked(share: float) -> None:
+        def on_check_progress(share: float) -> None:
             self._check_running()
             self.restoring = RestoringMetrics(
                 chunk.meta.last_log_id, int(share * chunk.meta.size_bytes), chunk.meta.size_bytes
@@ -377,7 +390,7 @@ class ApplyWorker:
             self._post(SnapshotChunkStored(command.sender, chunk.session, chunk.round, chunk.meta, next_offset, is_complete))
             self._go_on()
 
-        self._threads.run(partial(self.points.receive, chunk, checked), then)
+        self._threads.run(partial(self.points.receive, chunk, on_check_progress), then)
 
     def _install(self, meta: SnapshotMeta) -> None:
         self._busy = True
@@ -396,7 +409,7 @@ class ApplyWorker:
             self._queue.popleft()
             self._post(SnapshotInstalled(meta))
             self._is_halted = False
-            self._found = []
+            self._read_ahead = []
             if self.damage_listener is not None:
                 self.damage_listener.state_replaced()
             self._go_on()
@@ -431,13 +444,13 @@ class ApplyWorker:
 
     def hold_snapshot(self) -> tuple[SnapshotMeta, HeldSnapshot]:
         """Return a full snapshot of the present state, which exists until it is closed. Blocks."""
-        assert isinstance(self._snapshots, SnapshotFiles), "only these have points"
+        assert isinstance(self._snapshots, SnapshotFiles), "only this store has points"
         applied, membership, chunks = self.view()
         return self._snapshots.build_held(applied, membership, chunks)
 
     def hold_file(self) -> tuple[SnapshotMeta, HeldSnapshot]:
         """Return the state machine's file, described as a point. Blocks."""
-        assert isinstance(self._snapshots, SnapshotFiles), "only these have points"
+        assert isinstance(self._snapshots, SnapshotFiles), "only this store has points"
         with self._gate:
             membership = self._membership
             applied, held = self.points.hold_file(self._applied, membership)
@@ -463,10 +476,10 @@ def _never() -> bool:
 
 def _first_piece(entries: list[Entry]) -> list[Entry]:
     """Return as many entries as are applied in one step, at least one."""
-    room = PIECE_BYTES
+    free_bytes = PIECE_BYTES
     for count, entry in enumerate(entries):
-        room -= len(entry.record)
-        if count and (room < 0 or count == PIECE_ENTRIES):
+        free_bytes -= len(entry.record)
+        if count > 0 and (free_bytes < 0 or count == PIECE_ENTRIES):
             return entries[:count]
     return entries
 

@@ -39,7 +39,8 @@ class Batching:
         Args:
             under_way: The number of writes that were taken earlier and are not answered yet.
         """
-        if self._is_due or waiting >= self._batch_max or (not self._linger_s and waiting >= under_way):
+        has_gathered_enough = not self._linger_s and waiting >= under_way
+        if self._is_due or waiting >= self._batch_max or has_gathered_enough:
             return True
         if self._timer is None:
             loop = asyncio.get_running_loop()

@@ -56,9 +56,10 @@ class BusyPolling:
         self._clock = clock
         self._appended = 0
         self._active_until: Millis = 0.0
-        self._until: Millis = 0.0
-        self._not_before: Millis = 0.0
-        self._is_going_round = False
+        """Until this time, events count as steps of a write."""
+        self._poll_until: Millis = 0.0
+        self._paused_until: Millis = 0.0
+        self._is_polling = False
 
     def step(self, now: Millis, appended: int, writers: int) -> None:
         """Record that an event was handled at `now`.
@@ -71,26 +72,28 @@ class BusyPolling:
         if appended != self._appended:
             self._appended = appended
             self._active_until = now + ACTIVE_MS
-        if writers > 1 or not self._not_before <= now < self._active_until or not self._poll_ms:
+        if writers > 1 or not self._poll_ms or now < self._paused_until or now >= self._active_until:
             return
-        self._until = self._clock() + self._poll_ms
-        if not self._is_going_round:
-            self._is_going_round = True
+        self._poll_until = self._clock() + self._poll_ms
+        if not self._is_polling:
+            self._is_polling = True
             self._call_soon(self._round)
 
     def stop(self) -> None:
         """Let the event loop sleep from now on."""
-        self._poll_ms = self._until = 0.0
+        self._poll_ms = 0.0
+        self._poll_until = 0.0
 
     def _round(self) -> None:
+        """Yield the CPU, and schedule the next round. A scheduled callback keeps the loop from sleeping."""
         before = self._clock()
-        self._is_going_round = before < self._until
-        if not self._is_going_round:
+        if before >= self._poll_until:
+            self._is_polling = False
             return
         if not self._has_work():
             os.sched_yield()
         if self._clock() - before < KEPT_MS:
             self._call_soon(self._round)
-        else:
-            self._is_going_round = False
-            self._not_before = before + PAUSE_MS
+        else:  # a busy process shares this CPU
+            self._is_polling = False
+            self._paused_until = before + PAUSE_MS

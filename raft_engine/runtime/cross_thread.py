@@ -53,7 +53,7 @@ class Home:
         return asyncio.get_running_loop() is self.loop
 
     def check(self, instead: str) -> None:
-        """Check that the caller runs in the engine's thread.
+        """Check that the caller runs in the engine's thread. The error tells it to use `instead`.
 
         Raises:
             RuntimeError: The caller runs in another thread.
@@ -135,6 +135,7 @@ async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) ->
             loop.call_soon_threadsafe(done.set)
 
     def check(pause_s: float) -> None:
+        """Wake the caller if the other loop has ended, or else check again after `pause_s`."""
         nonlocal timer
         if has_ended():
             done.set()
@@ -158,7 +159,9 @@ def _result(future: Future[T]) -> T:
 
 
 def result_of(future: Future[T], has_ended: Callable[[], bool]) -> T:
-    """Wait for work that was passed to an event loop. A loop that ends drops such work silently.
+    """Wait for work that was passed to an event loop.
+
+    A loop that ends drops such work silently, so `has_ended` is asked from time to time.
 
     Raises:
         Stopped: The loop has ended without doing the work.

@@ -28,14 +28,15 @@ class DemandMeter:
         self._ticked_at: Millis | None = None
 
     def tick(self, now: Millis) -> None:
-        """Report the time since the previous tick, if clients were served or had to wait."""
+        """Tell the pacer how long clients were delayed since the previous tick. An idle node reports nothing."""
         counters = self._counters
         passed_ms = self._interval_ms if self._ticked_at is None else now - self._ticked_at
         served = counters.applied_entries + self.reads
+        interval_s = self._interval_ms / 1000
         if self.synced_batches < self._appended_batches:  # a sync has lasted since the previous tick
-            DEMAND.report(passed_ms / 1000, self._interval_ms / 1000)
-        elif served != self._served:
-            DEMAND.report((passed_ms - self._interval_ms) / 1000, self._interval_ms / 1000)
+            DEMAND.report(delay_s=passed_ms / 1000, next_in_s=interval_s)
+        elif served != self._served:  # the delay is how late this tick is
+            DEMAND.report(delay_s=(passed_ms - self._interval_ms) / 1000, next_in_s=interval_s)
         self._served = served
         self._appended_batches = counters.append_batches
         self._ticked_at = now

@@ -5,6 +5,9 @@ event loop may be put to sleep. Here the loop encodes the batch (`storage/log/ta
 thread only makes system calls (`storage/_appender.c`). The thread returns to Python for all other
 commands.
 
+After each batch in Python, the log lends its *tail*, the end of the active segment, to the loop. The
+loop appends through the tail until a batch needs more than a plain append.
+
 One batch is in progress at a time, so the log has one owner: the loop while it holds the tail,
 otherwise the thread. After a failure nothing is written or reported any more.
 Source: docs/internals/design.md.
@@ -55,10 +58,13 @@ class DirectLogWorker:
         self._in_progress: IoId | None = None
         self._is_detached = False
         self.may_be_quiet = False
-        """Set while the completion of the next append is of no use until a message arrives. Such a
-        quiet append does not wake the loop, so the loop must call `poll` in its next pass.
+        """Whether the next append may be *quiet*, which means that its completion does not wake the loop.
+
+        The loop sets this if the completion is of no use until a message arrives. It must then call
+        `poll` in its next pass.
         """
         self._is_quiet = False
+        """Whether the append in progress is quiet."""
         self._for_thread: queue.SimpleQueue[list[LogCommand] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="raft-log", daemon=True)
         try:
@@ -107,11 +113,13 @@ class DirectLogWorker:
             self._pass_to_thread(batch)
 
     def _pass_to_thread(self, batch: list[LogCommand] | None) -> None:
+        """Give up the tail, and let the thread execute `batch` in Python. None ends the thread."""
         self._tail = None
         self._for_thread.put(batch)
         self._appender.interrupt()
 
     def _on_appended(self) -> None:
+        """Report the plain append in progress, if it is durable."""
         try:
             if self._tail is not None and self._appender.finish():
                 self._tail.note_durable()
@@ -121,6 +129,7 @@ class DirectLogWorker:
             self._failed(error)
 
     def _on_performed(self, tail: Tail | None) -> None:
+        """Report a batch that the thread has executed in Python, and take the tail that it lends."""
         try:
             if not self._is_detached:
                 self._tail = tail
@@ -129,6 +138,7 @@ class DirectLogWorker:
             self._failed(error)
 
     def _report(self) -> None:
+        """Begin the waiting batch, and report that the batch in progress is durable."""
         io_id = self._in_progress
         self._in_progress = None
         assert io_id is not None
@@ -141,6 +151,7 @@ class DirectLogWorker:
     def _run(self) -> None:
         try:
             while True:
+                # Serve plain appends in C, until `_pass_to_thread` interrupts that.
                 self._log.append_lent(self._appender.serve)
                 batch = self._for_thread.get()
                 if batch is None:

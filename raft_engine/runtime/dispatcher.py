@@ -1,5 +1,8 @@
 """Passes each command of the core to the component that executes it.
 
+A *notice* is an `AppendRequest` that only tells an idle target the commit index, and wants no answer.
+It is held back until the next tick, because a later request usually makes it needless.
+
 Source: openraft `core/raft_core.rs` `run_command`; `core/commands.py` defines which commands may be
 reordered.
 """
@@ -121,7 +124,7 @@ class Dispatcher:
         """The term of the last saved vote."""
         self._to_log: list[LogCommand] = []
         self._notices: dict[PeerId, AppendRequest] = {}
-        """Delayed messages: see `send_notices`."""
+        """The notice that is held back for each target."""
         self.shipments = Shipments(
             config=config,
             snapshots=snapshots,
@@ -207,7 +210,7 @@ class Dispatcher:
 
     # -- handling events ---------------------------------------------------------------------------
 
-    def notice(self, event: Event) -> None:
+    def before_event(self, event: Event) -> None:
         """Update cached entries and the limits of senders before the core handles `event`."""
         if type(event) is MessageReceived:
             message = event.message
@@ -230,15 +233,16 @@ class Dispatcher:
     # -- sending -----------------------------------------------------------------------------------
 
     def _send(self, target: PeerId, message: Message) -> None:
+        """Send a message, or hold it back if it is a notice."""
         if type(message) is AppendRequest:
-            self._notices.pop(target, None)
+            self._notices.pop(target, None)  # this request has a commit index that is at least as new
             if not message.wants_answer:
                 self._notices[target] = message
                 return
             if target in self._senders:
                 self._senders[target].release()  # the target is woken anyway
         elif type(message) in (ReadIndexResponse, TransferRequest):
-            # the target applies up to this index before it serves reads or takes over
+            # The target must apply the committed entries before it serves reads or takes over.
             self._announce_commit(target)
         elif type(message) is SnapshotChunkResponse:
             message = self._apply_worker.points.complete(message)
@@ -259,6 +263,7 @@ class Dispatcher:
             self._senders[target].announce(self._committed, self._term)
 
     def _release_entries(self) -> None:
+        """Send the entries that are held back for slower targets (`replication_linger`)."""
         for sender in self._senders.values():
             sender.release()
 
@@ -270,11 +275,10 @@ class Dispatcher:
             sender.restart()
 
     def send_notices(self) -> None:
-        """Send the delayed messages that no later message has replaced. This method runs on every tick.
+        """Send the notices that no later message has replaced. This method runs on every tick.
 
-        Such a message reports the commit index to an idle target and needs no answer. Under load
-        the next entries report the commit index half a millisecond later. Separate messages after
-        each single write cost all nodes together a twentieth of their CPU time.
+        Under load, the next entries report the commit index half a millisecond later. A notice after
+        each single write would cost all nodes together a twentieth of their CPU time.
         """
         for target in [*self._notices]:
             self._send_notice(target)

@@ -1,4 +1,7 @@
-"""Saves and installs snapshots that are points: the state machine's own files hold the state.
+"""Saves and installs snapshots that are points.
+
+A *point*, which the manual calls a checkpoint snapshot, has no copy of the state. It records that the
+state machine's own files durably hold the state up to an entry. The order of the steps makes a crash safe:
 
     saving       the entries are durable in the log, as only those are applied; the state machine
                  makes them durable; the point is written. Only then may the core purge.
@@ -16,8 +19,8 @@ A cluster with fewer than three voters keeps full snapshots. A node that was res
 begins its full snapshot within ten seconds. That node waits longer if the cluster has learners, because
 the cluster is still growing.
 
-Checkpoint snapshots are cheap, but after the purge a slow follower needs the whole state. So they are
-taken only as often as if each were a full snapshot written at 10 MB/s.
+Points are cheap, but after the purge a slow follower needs the whole state. So they are taken only
+as often as if each were a full snapshot written at 10 MB/s.
 
 Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; docs/internals/design.md.
 """
@@ -55,9 +58,9 @@ class Points:
         self._state_machine = state_machine
         self._snapshots = snapshots
         self._pages = ArrivingPages()
-        has_place = isinstance(snapshots, SnapshotFiles) and snapshots.keeps_points
-        self.are_kept = has_place and isinstance(state_machine, DurableStateMachine)
-        self.file_format = state_machine.file_format if has_place and isinstance(state_machine, SendsFile) else ""
+        store_keeps_points = isinstance(snapshots, SnapshotFiles) and snapshots.keeps_points
+        self.are_kept = store_keeps_points and isinstance(state_machine, DurableStateMachine)
+        self.file_format = state_machine.file_format if store_keeps_points and isinstance(state_machine, SendsFile) else ""
 
     def is_enough_for(self, membership: StoredMembership) -> bool:
         """Return whether a snapshot may be a point. A node that cannot be rejoined keeps a second
@@ -99,12 +102,15 @@ class Points:
         machine = self._state_machine
         if not meta.is_point:
             return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done)
-        if not (chunk.data and self.file_format):
-            return 0, False  # the leader is asking which file format this node accepts, or must be told that it accepts none
+        if not chunk.data or not self.file_format:
+            # An empty chunk asks which file format this node accepts, and `complete` adds the answer.
+            # A node that accepts none answers the same way.
+            return 0, False
         assert isinstance(machine, SendsFile)
         assert isinstance(self._snapshots, SnapshotFiles)
 
         def check_file(path: Path, last_log_id: LogId) -> None:
+            # If the sender has checked the file and every page has arrived intact, it is not checked again.
             if chunk.is_checked and self._pages.are_intact and isinstance(machine, DiskStore):
                 machine.accept_verified_file(path, last_log_id)
             else:
@@ -125,9 +131,9 @@ class Points:
         rejection = self._rejection
         if rejection is None:
             return msgspec.structs.replace(response, takes=self.file_format)
-        is_answer = response.next_offset == 0 and response.snapshot_id == rejection.meta.snapshot_id
+        is_about_rejected = response.next_offset == 0 and response.snapshot_id == rejection.meta.snapshot_id
         takes = "" if rejection.damaged_count else self.file_format
-        return msgspec.structs.replace(response, takes=takes, rejected=rejection.reason if is_answer else "")
+        return msgspec.structs.replace(response, takes=takes, rejected=rejection.reason if is_about_rejected else "")
 
     def alarms(self, applied: LogId) -> tuple[Alarm, ...]:
         """Return the alarm for a snapshot that this node still needs, and cannot take. Does not block."""

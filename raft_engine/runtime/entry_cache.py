@@ -45,7 +45,9 @@ class EntryCache:
         total after each cached entry.
         """
         self._flushed = last_index
+        """The index of the last durable entry."""
         self._unflushed: deque[tuple[IoId, int]] = deque()
+        """For each append that is not durable yet, the number of its write and its last index."""
         self.generation = 0
         """A counter that rises when entries are removed at the end. If it has risen, entries that a
         thread read earlier may have been replaced.
@@ -139,12 +141,13 @@ class EntryCache:
         sums = self._sums
 
         def memory_upto(count: int) -> int:
+            """Return the running total of memory after the first `count` cached entries."""
             return sums[count] + ENTRY_OVERHEAD_BYTES * count
 
-        must_go_upto = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
-        gone = bisect_left(range(len(self._entries)), must_go_upto, key=memory_upto)
+        total_to_drop = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
+        drop_count = bisect_left(range(len(self._entries)), total_to_drop, key=memory_upto)
         last_dropped = self._first - 1
-        upto = min(last_dropped + gone, self._flushed)  # the log cannot supply the entries that are not on disk yet
+        upto = min(last_dropped + drop_count, self._flushed)  # the log cannot supply the entries that are not on disk yet
         self._drop(max(last_dropped, upto))
 
     def _drop(self, upto: int) -> None:

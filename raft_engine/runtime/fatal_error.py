@@ -40,7 +40,8 @@ def outcome_error(refusal: Refusal, fatal: Fatal | None) -> Fatal | None:
     """Return the engine's fatal error if it is the reason why a request got no result."""
     if fatal is None or refusal.code not in {RefusalCode.SHUTTING_DOWN, RefusalCode.OUTCOME_UNKNOWN}:
         return None
-    again = type(fatal)(str(fatal))
-    vars(again).update(vars(fatal))
-    again.__cause__ = fatal
-    return again
+    # Each caller gets a copy, because raising an exception adds to its traceback.
+    copy = type(fatal)(str(fatal))
+    vars(copy).update(vars(fatal))
+    copy.__cause__ = fatal
+    return copy

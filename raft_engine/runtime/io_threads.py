@@ -24,7 +24,7 @@ class IoThreads:
     """
 
     def __init__(self, failed: Callable[[BaseException], None]) -> None:
-        """Prepare for at most `count` threads, which are started when they are needed."""
+        """Prepare for at most `THREADS` threads, which are started when they are needed."""
         self._failed = failed
         self._loop = asyncio.get_running_loop()
         self._executor = Workers(THREADS, "raft-io")

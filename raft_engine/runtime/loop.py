@@ -137,15 +137,19 @@ class EngineLoop:
         """The waiting reads, by their parameters (lease, wait)."""
         self._writes = WaitingWrites(Batching(config.api_batch_linger_ms / 1000, config.max_append_entries, self._wake))
         self._busy_polling = BusyPolling(config.busy_poll_us, self._loop.call_soon, has_work=lambda: self._scheduled)
-        self._scheduled = True  # prevents a pass before `start`
+        self._scheduled = True
+        """Whether a pass is scheduled or running, so that new input needs no other. It is true at first,
+        which prevents a pass before `start`.
+        """
         self._receives_from_loop = bool(getattr(transport, "delivers_from_loop", False))
         """Whether the transport delivers messages only from callbacks of the event loop. Another
         transport may deliver a message from within a call of this engine.
         """
-        self._announces = False
-        self._was_alone = False
-        """The last batch had a single write."""
+        self._must_announce_commit = False
+        self._last_batch_was_single = False
+        """Whether the last batch had only one write, which suggests a single caller."""
         self._final: RaftMetrics | None = None
+        """The metrics at the end of the engine, or None while it runs."""
         self.is_over = False
         """Every caller was answered, and no request is accepted any more."""
         self._ticker: Ticker | None = None
@@ -249,7 +253,7 @@ class EngineLoop:
         waiting = self._writes
         config = self.config
         waiting.size_bytes += len(data)
-        fits = waiting.size_bytes <= config.max_uncommitted_bytes or not waiting.writes
+        fits = waiting.size_bytes <= config.max_uncommitted_bytes or not waiting.writes  # a large write may wait alone
         ticket = self.tickets.open_write(done, config.api_channel_size) if fits else NO_TICKET
         if ticket == NO_TICKET:
             self._loop.call_soon(done, self._overloaded())
@@ -266,14 +270,15 @@ class EngineLoop:
         method returns. Return None, and do nothing, if the engine has ended or the state machine is
         damaged.
 
-        The write of a single caller has nothing to wait for, so it is appended at once. Its sync is
-        handled together with the answer of a follower. That saves two turns of the loop.
+        The write of a single caller has nothing to wait for, so it is appended at once. If the commit
+        needs a follower, the completed sync does not wake the loop, but is handled together with that
+        follower's answer. That saves two turns of the loop.
         """
         if self.is_over or self.damage is not None:
             return None
-        if self._scheduled or not self._was_alone or len(self.tickets) > 0:
+        if self._scheduled or not self._last_batch_was_single or len(self.tickets) > 0:
             return self.write(data, done)
-        self._scheduled = True
+        self._scheduled = True  # keeps `write` from scheduling a pass, which runs here instead
         ticket = self.write(data, done)
         self._drain(quiet=self._core is not None and self._core.needs_followers)
         return ticket
@@ -325,7 +330,7 @@ class EngineLoop:
 
     def announce_commit(self) -> None:
         """Tell the followers the commit index at the end of this pass, or in a pass of its own."""
-        self._announces = True
+        self._must_announce_commit = True
         self._wake()
 
     def withdraw(self, ticket: Ticket) -> bool:
@@ -412,7 +417,10 @@ class EngineLoop:
     # -- processing events -------------------------------------------------------------------------
 
     def _drain(self, *, quiet: bool = False) -> None:
-        """Handle the waiting events. For `quiet`, see `DirectLogWorker.may_be_quiet`."""
+        """Make one pass: handle the waiting events, and start the commands that they cause.
+
+        With `quiet`, the sync of the appended entries does not wake the loop (`DirectLogWorker.may_be_quiet`).
+        """
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
             self._scheduled = True  # the log worker's report belongs to this pass
@@ -428,8 +436,8 @@ class EngineLoop:
                 now = self._handle_waiting(now)
                 is_waiting = self._is_waiting()
                 rounds += 1
-            if self._announces:
-                self._announces = False
+            if self._must_announce_commit:
+                self._must_announce_commit = False
                 self._dispatcher.announce_commit()
             self._dispatcher.flush()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
@@ -462,7 +470,7 @@ class EngineLoop:
         events = self._events
         self._events = []
         for event in events:
-            self._dispatcher.notice(event)
+            self._dispatcher.before_event(event)
             commands = self._handle(event, now)
             if commands:
                 self._dispatcher.dispatch(commands)
@@ -481,7 +489,7 @@ class EngineLoop:
         for requested in self._batches(self._writes.take(self._unapplied_bytes())):
             self.counters.write_batches += 1
             self.counters.writes += len(requested.writes)
-            self._was_alone = len(requested.writes) == 1
+            self._last_batch_was_single = len(requested.writes) == 1
             self._dispatcher.dispatch(self._handle(requested, now))
         return now
 
@@ -532,7 +540,7 @@ class EngineLoop:
         self.tickets.answer_all(reason)
         self._events.clear()
         self._reads.clear()
-        self.watch.current()
+        self.watch.current()  # publishes the final metrics, and wakes the watchers
         self._ended()
 
     @property

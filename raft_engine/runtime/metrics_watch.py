@@ -62,16 +62,16 @@ class MetricsWatch:
         """The next update, if an event followed too soon after the last update."""
 
     def current(self) -> RaftMetrics:
-        """Return the current metrics."""
+        """Compute and return the current metrics. If they have changed, raise `version` and wake the watchers."""
         if self._home is not None and self._home.is_elsewhere:
             try:
                 return self._home.ask(self.current)
             except Stopped:
                 pass  # the engine's loop has just ended, so nothing changes any more
         self.latest = self._read()
-        bare = timeless(self.latest)
-        if bare != self._timeless:
-            self._timeless = bare
+        timeless_now = timeless(self.latest)
+        if timeless_now != self._timeless:
+            self._timeless = timeless_now
             self.version += 1
             watchers = self.watchers
             self.watchers = set()

@@ -60,9 +60,12 @@ class PeerSender:
         self._broken = broken
         self._session: tuple[Vote, int] | None = None
         self._waiting: deque[ReplicateEntries] = deque()
+        """The ranges that have not been sent yet."""
         self._unanswered: deque[tuple[int, int]] = deque()
+        """The last index and the size in bytes of each request that the target has not acknowledged."""
         self._unanswered_bytes = 0
         self._reading: ReplicateEntries | None = None
+        """The range whose entries a thread is reading from the log."""
         self._last_request: AppendRequest | None = None
         self._last_sent = BEFORE_LOG
         """The end of the last request."""
@@ -80,9 +83,13 @@ class PeerSender:
             self._send_waiting()
 
     def _ask_for_answer(self, command: ReplicateEntries) -> None:
-        """Send an empty request behind the entries that have really left."""
+        """Send an empty request, which asks the target to acknowledge the entries that were sent.
+
+        While ranges wait here, the request names the last entry that was really sent. With the
+        core's later `prev`, the target would report a conflict.
+        """
         if self._waiting and not self._unanswered:
-            return  # the target waits for this node's disk
+            return  # the target has acknowledged everything, and waits for this node's disk
         prev = self._last_sent if self._waiting else command.prev
         committed = min(command.committed, prev.index)
         self._transport.send(
@@ -109,9 +116,17 @@ class PeerSender:
         are durable on its own disk. Nothing is sent on behalf of a leadership before `term`.
         """
         last = self._last_request
-        known = min(committed, self._last_sent.index)
-        if last is not None and known > last.committed and last.vote.term >= term:
-            notice = AppendRequest(last.vote, last.session, False, last.round, self._last_sent, known, wants_answer=False)
+        announced = min(committed, self._last_sent.index)
+        if last is not None and announced > last.committed and last.vote.term >= term:
+            notice = AppendRequest(
+                vote=last.vote,
+                session=last.session,
+                check=False,
+                round=last.round,
+                prev=self._last_sent,
+                committed=announced,
+                wants_answer=False,
+            )
             self._last_request = notice
             self._transport.send(self._target, notice)
             self._counters.messages[AppendRequest] += 1

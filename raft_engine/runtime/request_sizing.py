@@ -1,8 +1,8 @@
 """Fits the size of append requests to the rate of a link.
 
 A target hears nothing else while a request is on the wire, and answers nothing. At 20 Mbit/s, 1 MiB
-takes longer than an election timeout. So a request holds only what the target was seen to take within
-one heartbeat interval. The number of requests in flight is not affected.
+takes longer than an election timeout. So a request holds only as many bytes as the target has
+recently acknowledged within one heartbeat interval. The number of requests in flight is not affected.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Sends snapshots. A point has no data, so the leader sends its present state instead. Such a
-transfer is called a shipment.
+"""Sends snapshots. A point (`durable_points`) has no data, so the leader sends its present state
+instead. Such a transfer is called a *shipment*. Its data is *held*: it stays readable and unchanged
+until the shipment is released.
 
     leader                                       target
     a chunk of the point, without data    ──►
@@ -63,6 +64,7 @@ class _Shipment:
     command: SendSnapshotChunk | None = None
     """The latest command. The target has acknowledged the bytes before the command's offset."""
     sent_upto: int = 0
+    """The offset after the last byte that was sent."""
     is_reading: bool = False
 
 
@@ -100,6 +102,7 @@ class Shipments:
         self._pauses = {peer: pause for peer, pause in self._pauses.items() if peer in peers}
 
     def send(self, command: SendSnapshotChunk) -> None:
+        """Send the next chunks of a shipment or of a stored snapshot. For a point, ask for the file format."""
         target = command.target
         meta = command.meta
         self._asked.pop(target, None)
@@ -119,7 +122,7 @@ class Shipments:
         elif self._is_paused(target):
             self._send(command, pace, command.offset, b"")  # the target still hears from its leader
         elif meta.is_point:
-            self._asked[target] = command.session
+            self._asked[target] = command.session  # the empty chunk is the question
             self._send(command, pace, 0, b"")
         elif command.first_byte_only:
             self._send_first_byte(command, partial(self.snapshots.read_chunk, meta))
@@ -142,6 +145,7 @@ class Shipments:
 
         def then(data: bytes) -> None:
             shipment.is_reading = False
+            # Drop the data if `send` has moved the position during the read.
             if shipment.command is not None and shipment.sent_upto == offset:
                 shipment.sent_upto += len(data)
                 is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
@@ -152,6 +156,8 @@ class Shipments:
         self._read(command, partial(shipment.held.read, offset, chunk_bytes), then)
 
     def _read(self, command: SendSnapshotChunk, read: Callable[[], bytes], then: Callable[[bytes], None]) -> None:
+        """Call `read` in a thread, and `then` with its data. If it fails, tell the core instead."""
+
         def work() -> bytes | StorageError:
             try:
                 return read()
@@ -172,6 +178,7 @@ class Shipments:
     def _send(
         self, command: SendSnapshotChunk, pace: Pace | None, offset: int, data: bytes, *, is_checked: bool = False
     ) -> None:
+        """Send one chunk when `pace` allows it, or at once without a pace."""
         self.counters.messages[SnapshotChunk] += 1
         self.counters.snapshot_bytes_sent += len(data)
         chunk = SnapshotChunk(
@@ -202,10 +209,11 @@ class Shipments:
             self._release(target)
             self._opening.add(target)
             self.threads.run(partial(self._hold, target, response.takes), partial(self._opened, target))
-        elif shipment is None:
+        elif shipment is None:  # the target was sent a stored full snapshot
             if response.rejected and target not in self._opening and not self._is_paused(target):
                 self._note_rejection(target, response.rejected)
         elif response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0:
+            # The target has discarded what it had received.
             if response.rejected:
                 self._note_rejection(target, response.rejected)
             # If the response gives no reason, the target was restarted, perhaps with another
@@ -217,6 +225,7 @@ class Shipments:
         self._pause(target)
 
     def _pause(self, target: PeerId) -> None:
+        """Pause the transfers to a target after a failure. The first pause has the length 0."""
         _, pause_ms = self._pauses.get(target, (0.0, 0.0))
         shortest_ms, longest_ms = PAUSE_MS
         next_pause_ms = min(max(2 * pause_ms, shortest_ms), longest_ms)

@@ -1,11 +1,14 @@
 """The speed at which snapshots are sent to a target, and the size of their chunks.
 
-Without a limit, chunks are as small as the connection allows, as the event loop is occupied while
-it sends a chunk (about 2 ms for 1 MiB). Chunks are small if answers come quickly, and grow on a
-slow connection that small chunks would leave idle. While no client is served and answers come
-quickly, a shipment has several of the largest chunks in flight, so that both nodes work at once.
-Heartbeats wait behind a chunk. So on a narrow link, where a larger chunk is answered later than a small
-one, chunks stop growing when that difference reaches a heartbeat interval.
+Without a limit on the rate, the size of a chunk follows from how soon the previous one was answered:
+
+- Chunks shrink while answers come quickly, because the event loop is occupied while it sends a
+  chunk (about 2 ms for 1 MiB).
+- Chunks grow on a slow connection, which small chunks would leave idle.
+- Heartbeats wait behind a chunk. So chunks stop growing when their answer takes a heartbeat interval
+  longer than the answer to a small chunk.
+- While no client is served and answers come quickly, a shipment has several of the largest chunks in
+  flight, so that both nodes work at once.
 
 With a limit, an average in bytes per second, a chunk is sent when the time for the previous chunks
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
@@ -47,6 +50,7 @@ class Pace:
         self._smallest_waited_s = 0.0
         """The shortest wait for an answer since a chunk last had the smallest size."""
         self._free_at = 0.0
+        """When the rate allows the next chunk."""
         self._sent_at: float | None = None
         self._bytes_max = config.snapshot_max_chunk_size_bytes
         if rate:
@@ -60,7 +64,7 @@ class Pace:
             waited = time.monotonic() - self._sent_at
             if self._chunk_bytes == self._bytes_min or waited < self._smallest_waited_s:
                 self._smallest_waited_s = waited
-            on_wire_s = waited - self._smallest_waited_s
+            on_wire_s = waited - self._smallest_waited_s  # the part of the wait that the chunk's size has caused
             if waited < SOON_S or on_wire_s > 2 * self._heartbeat_s:
                 self._chunk_bytes = max(self._chunk_bytes // 2, self._bytes_min)
             elif waited > LATE_S and on_wire_s < self._heartbeat_s:
@@ -70,7 +74,8 @@ class Pace:
     def next_window(self) -> tuple[int, int]:
         """Return the result of `next_chunk_bytes`, and the number of chunks that may be in flight."""
         is_quick = self._sent_at is not None and time.monotonic() - self._sent_at < AHEAD_S
-        if is_quick and not (self._bytes_per_s or DEMAND.factor) and self._bytes_max > CHUNK_BYTES_MIN:
+        may_hurry = not self._bytes_per_s and not DEMAND.factor  # there is no limit, and no client is served
+        if is_quick and may_hurry and self._bytes_max > CHUNK_BYTES_MIN:
             return self._bytes_max, CHUNKS_AHEAD
         return self.next_chunk_bytes(), 1
 

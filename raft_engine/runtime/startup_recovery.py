@@ -1,12 +1,12 @@
 """Loads the state of a node at its start, and makes log, snapshot and state machine consistent
 after a crash.
 
-    state machine behind the snapshot      it is restored from the snapshot; from a point only if a leader's
-                                             file waits for it (`durable_points`)
-    a point where full snapshots are kept  a full one replaces it
-    log not reaching the snapshot's end,   a crash between installing a leader's snapshot and resetting the
-      or another entry there                 log: the log is reset to the snapshot
-    any other inconsistency                damage (`storage/consistency_check`)
+- If the state machine is behind the snapshot, it is restored from the snapshot. From a point, that
+  is possible only if a file from the leader waits to be installed (`durable_points`).
+- If the log does not hold the snapshot's last entry, the node crashed after it had installed a leader's
+  snapshot, and before it had reset the log. The log is reset now.
+- If the snapshot is a point, but this node keeps only full snapshots, a full one replaces it.
+- Any other inconsistency is damage (`storage/consistency_check`).
 
 Source: openraft `storage/helper.rs`; dissertation 5.
 """

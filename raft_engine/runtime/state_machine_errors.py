@@ -15,13 +15,15 @@ from raft_engine.storage.interface import NeedsThread
 from raft_engine.types.log_id import LogId
 
 _NOT_THE_MACHINES = (Fatal, StorageError, OSError, SnapshotDeferred, NeedsThread)
+"""The errors that pass unchanged, because they come from storage or are part of the state machine's contract."""
 
 logger = logging.getLogger("raft_engine.engine")
 
 
 def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None:
-    """Raise `error` as an exception of the state machine during `what`. Errors of storage are left
-    to the caller.
+    """Raise `Panicked` if `error` is the state machine's own, and name the operation `what`.
+
+    For an error in `_NOT_THE_MACHINES`, return, so that the caller can raise it unchanged.
 
     Raises:
         Panicked: The state machine raised an exception or broke its contract.

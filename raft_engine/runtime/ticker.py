@@ -48,9 +48,12 @@ class Ticker:
     def _fire(self) -> None:
         now = now_ms()
         is_late = now - self._due > self._interval_ms
-        self._is_put_off = is_late and not self._is_put_off and not self._leads()
-        if not self._is_put_off:
+        if is_late and not self._is_put_off and not self._leads():
+            self._is_put_off = True
+            delay_s = RETRY_AFTER_STALL_S
+        else:
+            self._is_put_off = False
             self._tick()
-        delay_s = RETRY_AFTER_STALL_S if self._is_put_off else self._interval_ms / 1000
+            delay_s = self._interval_ms / 1000
         self._due = now + delay_s * 1000
         self._timer = self._loop.call_later(delay_s, self._fire)

@@ -45,16 +45,16 @@ class WaitingWrites:
     def take(self, unapplied_bytes: int) -> list[ClientWrite]:
         """Remove and return the writes that fit, at least one if there are any."""
         self._batching.begun()
-        room = UNAPPLIED_BYTES_MAX - unapplied_bytes
+        free_bytes = UNAPPLIED_BYTES_MAX - unapplied_bytes
         writes = self.writes
-        if self.size_bytes <= room:
+        if self.size_bytes <= free_bytes:
             self.writes = []
             self.size_bytes = 0
             return writes
         count = 0
         for write in writes:
-            room -= len(write.data)
-            if count and room < 0:
+            free_bytes -= len(write.data)
+            if count > 0 and free_bytes < 0:
                 break
             count += 1
             self.size_bytes -= len(write.data)

@@ -78,7 +78,7 @@ class Recollection(msgspec.Struct, frozen=True):
         membership: The newest configuration that this node has.
         known: The asker's newest boot that this node knows.
         took_part: The asker's last boot that participated, if `known` has not.
-        copied: Why this node may itself have lost data.
+        copied: Why this node may itself have lost data, such as `moved` or `fenced`, or "" if it has not.
     """
 
     vote: Vote

@@ -7,7 +7,9 @@ from typing import Final
 import msgspec
 
 ASK_NEEDS: Final = -1
-"""The `digest_at` with which a member asks for `Needs`. Releases before 0.6.0 answer with their `program` alone."""
+"""The value of `StatusHello.digest_at` that asks for `Needs` instead of a digest. Releases before
+0.6.0 answer with their `program` alone.
+"""
 
 
 class SetAside(msgspec.Struct, frozen=True):

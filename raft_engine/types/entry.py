@@ -33,6 +33,7 @@ RECORD_VERSION: Final = 1
 HEADER: Final = struct.Struct("<IIBBHQQQ")
 HEADER_BYTES: Final = HEADER.size
 FRONT: Final = struct.Struct("<II")
+"""The beginning of the header: the length and the checksum."""
 COVERED: Final = struct.Struct("<BBHQQQ")
 """The rest of the header, which is the first part that the checksum covers."""
 DATA_BYTES_MAX: Final = 64 * 1024 * 1024

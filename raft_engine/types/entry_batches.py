@@ -54,6 +54,7 @@ def decode_records(buffer: bytes | memoryview) -> list[Entry]:
     offset = 0
     end = len(whole)
     while offset < end:
+        # The checks of `decode_record` are repeated here, because this module is compiled and faster.
         if offset + HEADER_BYTES <= end:
             header: tuple[int, int, int, int, int, Term, NodeId, LogIndex] = _unpack_header(whole, offset)
             length, crc, version, kind, _reserved, term, node_id, index = header
@@ -68,7 +69,7 @@ def decode_records(buffer: bytes | memoryview) -> list[Entry]:
                 entries.append(Entry(term, node_id, index, kind, whole[offset:stop]))
                 offset = stop
                 continue
-        entry = decode_record(whole, offset)
+        entry = decode_record(whole, offset)  # raises the error that says what is wrong
         entries.append(entry)
         offset += len(entry.record)
     return entries

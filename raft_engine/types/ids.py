@@ -55,6 +55,7 @@ def why_not_descended(lineage: Lineage, known: Boot, node_id: NodeId) -> str:
     if lineage[0].number < known.number:
         return f"it was started {lineage[0].number} times, but its peers know start {known.number} of node {node_id}"
     if dict(lineage).get(known.number, known.name) != known.name:
+        # A boot that is too old to be in `lineage` cannot be compared, and passes.
         return f"its start {known.number} is not the one that is known: it runs on an older copy of its data directory"
     return ""
 

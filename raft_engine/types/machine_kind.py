@@ -6,15 +6,19 @@ import enum
 from typing import Final
 
 STORE: Final = "store"
+"""A log that the key-value store has written."""
 APPLICATION: Final = "application"
+"""A log that an application's state machine has written."""
 STORE_FORMAT: Final = "store format"
-"""Contents that the store in memory has written, or an application that uses the store's commands."""
+"""A log in the store's format, whose writer is unknown. It may be the store in memory, or an
+application that uses the store's commands.
+"""
 DATABASE: Final = "database"
-"""Contents without a command of the store, but with a file that is named like the store's database."""
+"""A log without any command of the store, beside a file that is named like the store's database."""
 
 
 class MachineKind(enum.Enum):
-    """What a node runs.
+    """What a node runs. Each value is the pair of `mark` and `refuses`.
 
     Attributes:
         mark: The kind of the logs that it writes.

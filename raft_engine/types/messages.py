@@ -105,7 +105,11 @@ class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
 
     The answer reports how much the receiver has, so that an interrupted transfer resumes there. For
     a checkpoint snapshot, the bytes are those of the state machine's file (`runtime/shipments.py`).
-    With the last chunk of such a file, `is_checked` says that the sender has verified its rows and structure.
+
+    Attributes:
+        done: Whether this is the last chunk.
+        is_checked: In the last chunk of a file, whether the sender has verified the file's rows and
+            structure.
     """
 
     vote: Vote
@@ -152,8 +156,8 @@ class TransferRequest(msgspec.Struct, frozen=True):
 class TransferResponse(msgspec.Struct, frozen=True):
     """The target's answer to a leadership transfer.
 
-    `reason` is empty if the target campaigns. Otherwise `reason` is `log`, `vote`, `recovering` or
-    `not_voter`.
+    `reason` is empty if the target campaigns. Otherwise `reason` is `log`, `vote`, `blank`,
+    `recovering` or `not_voter`.
     """
 
     vote: Vote

@@ -16,7 +16,7 @@ from raft_engine.types.ids import Boot, Incarnation, Lineage, NodeId, PeerId
 from raft_engine.types.log_id import LogId
 
 REPLACED_MAX: Final = 16
-"""The number of clusters that are kept, newest first."""
+"""How many replaced clusters are kept. The oldest is forgotten first."""
 BOOTS_MAX: Final = 64
 """The number of boots that are kept for each replaced cluster, which limits the size of a handshake."""
 

@@ -12,6 +12,7 @@ BATCH_CALLS_MAX: Final = 64
 CALL_BYTES_MAX: Final = 12 * 1024 * 1024
 """The largest encoded command or query that a client of `connect` may send."""
 UNHASHED_BYTES_MAX: Final = 4096
+"""The largest result that is its own `fingerprint`."""
 
 
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True):

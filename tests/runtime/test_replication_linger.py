@@ -77,7 +77,7 @@ class Leader:
 
     def answer(self, index):
         response = AppendResponse(MINE, 1, False, 1, True, log_id(index), BEFORE_LOG, log_id(index))
-        self.dispatcher.notice(MessageReceived(TARGET, response))
+        self.dispatcher.before_event(MessageReceived(TARGET, response))
 
     def fire(self, number):
         delay_ms, then = self.threads.later.call_args_list[number].args
@@ -169,7 +169,7 @@ def test_a_deposed_leader_announces_no_commit():
 
 def test_held_entries_are_dropped_with_the_connection():
     leader = with_a_spare()
-    leader.dispatcher.notice(PeerLost(TARGET, "reset"))
+    leader.dispatcher.before_event(PeerLost(TARGET, "reset"))
     leader.fire(0)
     assert [[1], [2]] == leader.sent
 

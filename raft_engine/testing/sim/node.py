@@ -588,7 +588,7 @@ class SimNode:
         engine = self.engine
         dispatcher = self._dispatcher
         assert dispatcher is not None
-        dispatcher.notice(event)
+        dispatcher.before_event(event)
         try:
             commands = engine.handle(event, self.clock())
         except RolledBack as error:
