@@ -113,8 +113,10 @@ def refuse_held_writes(state: RaftState, reason: str, out: Outbox) -> None:
 
 
 def _why_not_write(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | None:
-    # During a transfer, a write comes here only if it cannot be held.
-    if leader.transfer is not None or leader.unapplied_bytes > state.config.max_uncommitted_bytes:
+    if leader.transfer is not None:  # a write comes here only if it cannot be held until the transfer ends
+        detail = f"leadership is being transferred to node {leader.transfer.to.node_id}"
+        return Refusal(RefusalCode.OVERLOADED, detail, state.me.node_id, hint="retry later")
+    if leader.unapplied_bytes > state.config.max_uncommitted_bytes:
         detail = f"{leader.unapplied_bytes} bytes wait to be committed and applied (max_uncommitted_bytes)"
         return Refusal(RefusalCode.OVERLOADED, detail, state.me.node_id, hint="retry later")
     if not has_quorum_contact(state, leader, now):

@@ -11,6 +11,7 @@ from raft_engine.core.events import (
     PeerConnected,
     PeerLost,
     PeerReplaced,
+    TransferLeaderRequested,
     WriteRequested,
 )
 from raft_engine.core.progress import Mode
@@ -382,6 +383,13 @@ def test_a_write_whose_expectation_fails_is_not_appended(expect):
     node = leader()
     (refusal,) = outcomes(conditional(node, **expect))
     assert (RefusalCode.PRECONDITION_FAILED, 2) == (refusal.code, node.state.log.last.index)
+
+
+def test_a_write_that_is_refused_during_a_transfer_names_the_transfer():
+    node = leader()
+    node.do(TransferLeaderRequested(node.ticket(), NodeId(2), 1000.0))
+    (refusal,) = outcomes(conditional(node))
+    assert (RefusalCode.OVERLOADED, "leadership is being transferred to node 2") == (refusal.code, refusal.detail)
 
 
 def test_a_blank_write_is_an_entry_without_data():
