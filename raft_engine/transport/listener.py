@@ -378,4 +378,4 @@ def _refusal_of_plaintext() -> bytes:
 
 
 def _refuse_more(_frame: bytes) -> None:
-    raise TransportError("an unexpected second request arrived on a bootstrap connection")
+    raise TransportError("a second message arrived before the handshake was answered")

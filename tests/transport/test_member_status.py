@@ -9,9 +9,9 @@ import pytest
 
 from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import ClosedError
-from raft_engine.transport.handshake import StatusHello
+from raft_engine.transport.handshake import StatusHello, encode_handshake
 from raft_engine.transport.member_status import STATUS_BYTES_MAX, member_status
-from tests.transport.peers import CLUSTER, CLUSTER_ID, peer
+from tests.transport.peers import CLUSTER, CLUSTER_ID, dial_raw, peer, rest_of
 
 BOB = peer(2)
 HELLO = StatusHello(1, CLUSTER, CLUSTER_ID, *peer(1))
@@ -52,6 +52,22 @@ async def test_another_cluster_gets_no_status(listening, hello):
 async def test_a_node_without_a_status_refuses(listening):
     with pytest.raises(TransportError, match="status requests"):
         await member_status(await listening(), HELLO, 30)
+
+
+async def test_a_second_request_is_not_reported_as_a_bootstrap_request(listening, caplog):
+    asked = asyncio.Event()
+
+    async def never(_digest_at):
+        asked.set()
+        await asyncio.Event().wait()
+
+    hello = encode_handshake(HELLO)
+    reader, writer = await dial_raw(await listening(never), hello)
+    await asked.wait()
+    writer.write(hello)
+    assert await rest_of(reader) == b""
+    writer.close()
+    assert "before the handshake was answered" in caplog.text
 
 
 async def test_a_status_that_cannot_be_sent_is_a_refusal(listening):
