@@ -594,7 +594,7 @@ SNAPSHOTS = (
         "test tests/core/test_following.py::test_a_snapshot_is_not_installed_before_the_term_of_its_leader_is_durable",
         "core.following",
         "        state.when_flushed(InstallWhenFlushed(event.meta))\n",
-        "        from raft_engine.core.commands import InstallSnapshot\n\n        out.push(InstallSnapshot(event.meta))\n",
+        "        state.pending_io.appendleft((0, InstallWhenFlushed(event.meta)))\n",
         "after a crash the log is later than the term",
     ),
     bug(

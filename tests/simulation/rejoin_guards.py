@@ -483,7 +483,7 @@ WAY_B = (
         "test tests/storage/test_data_dir.py::test_a_directory_emptied_by_hand_is_a_new_node",
         "storage.identity",
         'Incarnation(f"{files.random_bits(_INCARNATION_BITS):0{_INCARNATION_BITS // 4}x}")',
-        'Incarnation(f"{node_id:032x}")',
+        'Incarnation("1" * 32)',
         "a wiped node draws its old identity again",
     ),
     bug(
