@@ -1,7 +1,8 @@
 """Tells an empty node whether its cluster is about to admit it.
 
-Only the leader knows of a permission to revert, and it needs a moment to find the node. The node's
-callers wait for that moment, but not for an operator who has yet to act.
+An operator may have permitted the node to return without its data. Only the leader knows of that
+permission, and it needs a moment to find the node. Calls on the node wait if the permission exists.
+They do not wait if an operator has yet to give it.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import RaftMetrics
 
 
-def admits(seen: RaftMetrics, config: Config, asker: PeerId) -> bool:
+def admits(metrics: RaftMetrics, config: Config, asker: PeerId) -> bool:
     """Return whether the node with these metrics has added `asker`, or holds the permission to add it."""
-    if seen.membership.membership.is_member(asker):
+    if metrics.membership.membership.is_member(asker):
         return True
-    target = (seen.replication or {}).get(asker.node_id)
+    target = (metrics.replication or {}).get(asker.node_id)
     return target is not None and (target.revert_armed_ms is not None or config.allow_log_reversion)
 
 

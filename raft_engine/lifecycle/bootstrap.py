@@ -166,18 +166,18 @@ async def initialise(
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {listed(sorted(members))}")
     replies = await _ask_all(members, BootstrapQuery(cluster), ask)
-    known = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
-    elsewhere = started_without(known[me], known) if me in known else []
-    if elsewhere:
-        raise NotAllowed(f"{names(elsewhere)} already in a started cluster")
-    if silent := _refusals(replies):
-        raise InitializeError("member_unreachable", _each(silent), "start the node or correct its raft address")
-    if all(reply.state is BootstrapState.BLANK for reply in known.values()):
+    answers = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
+    started = started_without(answers[me], answers) if me in answers else []
+    if started:
+        raise NotAllowed(f"{names(started)} already in a started cluster")
+    if refusals := _refusals(replies):
+        raise InitializeError("member_unreachable", _each(refusals), "start the node or correct its raft address")
+    if all(reply.state is BootstrapState.BLANK for reply in answers.values()):
         where = await in_thread(data_elsewhere)
         if where:
             raise NotAllowed(where, ELSEWHERE_HINT)
-    cluster_id, membership = _decide(known, members)
-    await _prepare_all(cluster, cluster_id, membership, known, ask)
+    cluster_id, membership = _decide(answers, members)
+    await _prepare_all(cluster, cluster_id, membership, answers, ask)
     await _start_all(cluster, cluster_id, me, membership, ask)
 
 
@@ -202,8 +202,8 @@ async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
         return
     members = identity.membership.nodes
     replies = await _ask_all(members, BootstrapQuery(cluster), ask)
-    known = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
-    started = [node_id for node_id in _started(known) if known[node_id].cluster_id == identity.cluster_id]
+    answers = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
+    started = [node_id for node_id in _started(answers) if answers[node_id].cluster_id == identity.cluster_id]
     if started:
         detail = f"{names(started)} already started in this cluster"
         raise NotAllowed(detail, "to finish forming the cluster, repeat init with the same members")
@@ -248,11 +248,13 @@ def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, N
         peers = [PeerId(node_id, reply.incarnation) for node_id, reply in replies.items()]
         return secrets.token_hex(CLUSTER_ID_BYTES), uniform(peers, dict(members))
     started = sorted(_started(begun))
-    first = begun[started[0]] if started else next(iter(begun.values()))
-    same_attempt = all(reply.cluster_id == first.cluster_id for reply in begun.values())
-    if same_attempt and len(started) < len(members) and _is_of(first.membership, replies, members):
-        assert first.membership is not None
-        return first.cluster_id, first.membership
+    # One reply stands for the earlier attempt: that of a started member, if there is one.
+    attempt = begun[started[0]] if started else next(iter(begun.values()))
+    is_one_attempt = all(reply.cluster_id == attempt.cluster_id for reply in begun.values())
+    is_unfinished = len(started) < len(members)
+    if is_one_attempt and is_unfinished and _names_exactly(attempt.membership, replies, members):
+        assert attempt.membership is not None
+        return attempt.cluster_id, attempt.membership
     if started:
         raise NotAllowed(f"{names(started)} already in a started cluster")
     raise InitializeError(
@@ -260,7 +262,7 @@ def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, N
     )
 
 
-def _is_of(
+def _names_exactly(
     membership: Membership | None, replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]
 ) -> bool:
     """Return whether `membership` names exactly these members with their current incarnations."""
@@ -271,6 +273,7 @@ def _is_of(
 async def _prepare_all(
     cluster: str, cluster_id: str, membership: Membership, before: Mapping[NodeId, BootstrapReply], ask: Ask
 ) -> None:
+    """Prepare all members. If one refuses, undo the preparation of those that were blank `before`, and raise."""
     request = BootstrapPrepare(cluster, cluster_id, membership)
     replies = await _ask_all(membership.nodes, request, ask)
     refusals = _refusals(replies)
@@ -288,14 +291,16 @@ async def _prepare_all(
 
 
 async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Membership, ask: Ask) -> None:
-    """Start the other members, then this node. As long as this node has not started, a repetition
-    finds what is left to do.
+    """Start the other members, and then this node if it makes a quorum together with them.
+
+    This node comes last, because an attempt can be repeated only while some member has not started.
     """
     request = BootstrapStart(cluster, cluster_id)
     others = {node_id: address for node_id, address in membership.nodes.items() if node_id != me}
     refusals = _refusals(await _ask_all(others, request, ask))
     quorum = majority(len(membership.nodes))
-    if len(others) - len(refusals) + 1 >= quorum:
+    others_started = len(others) - len(refusals)
+    if others_started + 1 >= quorum:
         refusals |= _refusals(await _ask_all({me: membership.nodes[me]}, request, ask))
     if refusals:
         detail = f"all members are prepared, but some could not be started: {_each(refusals)}"

@@ -130,14 +130,14 @@ class CopiedDirectory:
         self._contacted_by.add(peer)
         self._contacted.set()
 
-    def recollect(self, asker: PeerId, seen: RaftMetrics) -> Recollection:
+    def recollect(self, asker: PeerId, metrics: RaftMetrics) -> Recollection:
         """Return what this node knows about the cluster, for a voter that runs on a copied directory."""
         identity = self._data_dir.identity
         return Recollection(
-            vote=seen.vote,
-            last=seen.last_log if seen.recovery is None else max(seen.last_log, seen.recovery.until),
-            committed_membership=seen.committed_membership,
-            membership=seen.membership,
+            vote=metrics.vote,
+            last=metrics.last_log if metrics.recovery is None else max(metrics.last_log, metrics.recovery.until),
+            committed_membership=metrics.committed_membership,
+            membership=metrics.membership,
             known=self._boots.known.get(asker),
             copied="fenced" if identity.fenced else str(identity.copied),
             took_part=self._boots.took_part.get(asker),
@@ -174,72 +174,92 @@ class CopiedDirectory:
             await asyncio.sleep(ASK_AGAIN_S)
 
     async def _ask_all(self, raft: Raft) -> Verdict:
-        """Ask the other voters. If their answers suffice, ask again and claim the node's place.
-        From then on, the voters refuse the original directory from which this copy was made.
-        """
-        verdict = Verdict()
-        for claims in (None, self._data_dir.identity.boots[0]):
-            seen = raft.metrics()
-            known = self.known(seen)
-            answers = await self._answers(seen, claims)
-            if not (voters_to_ask(self.me, known, {}) or voters_to_ask(self.me, known, answers)):
-                if claims is None and await self._is_alone():
-                    return self.judge(seen, {})
-                members = ", ".join(str(peer.node_id) for peer in sorted(self._contacted_by))
-                return Verdict(
-                    waits_for=f"an operator to act, because this copy does not know the membership of node {members}"
-                )
-            verdict = self.judge(seen, answers)
-            if verdict.hard_state is None:
-                break
-        return verdict
+        """Ask the other voters in two rounds, and return the verdict on this copy.
 
-    async def _answers(self, seen: RaftMetrics, claims: Boot | None) -> dict[PeerId, Recollection]:
-        """Ask each voter of every known configuration once, and return the answers. A claim also goes
-        to the learners, because they may become voters later.
-
-        A node with a wiped log knows at most the initial members, and all of them may have been replaced
-        since. So the peers that this node has met are asked too, only to learn who the voters are.
+        The first round only asks. If its answers suffice, the second round claims the node's place
+        for this boot. From then on, the voters refuse the original from which this copy was made.
         """
-        known = self.known(seen)
-        met = {peer.peer: peer.address for peer in self._data_dir.identity.known if peer.address}
-        guides = set(met) if seen.membership.membership.is_empty else set()
-        addresses = {peer: met[peer] for peer in guides} | _addresses(known)
+        own_boot = self._data_dir.identity.boots[0]
+        metrics = raft.metrics()
+        answers = await self._answers(metrics, claimed_boot=None)
+        if not self._knows_other_voters(metrics, answers):
+            return self.judge(metrics, {}) if await self._is_alone() else self._waiting_for_operator()
+        verdict = self.judge(metrics, answers)
+        if verdict.hard_state is None:
+            return verdict
+
+        metrics = raft.metrics()
+        answers = await self._answers(metrics, claimed_boot=own_boot)
+        if not self._knows_other_voters(metrics, answers):
+            return self._waiting_for_operator()
+        return self.judge(metrics, answers)
+
+    def _knows_other_voters(self, metrics: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> bool:
+        """Return whether this node's configurations, or those in the answers, name a voter to ask."""
+        configurations = self.known(metrics)
+        return bool(voters_to_ask(self.me, configurations, {}) or voters_to_ask(self.me, configurations, answers))
+
+    def _waiting_for_operator(self) -> Verdict:
+        """Return the verdict on a copy that knows no other voter, although members have connected to it."""
+        members = ", ".join(str(peer.node_id) for peer in sorted(self._contacted_by))
+        return Verdict(waits_for=f"an operator to act, because this copy does not know the membership of node {members}")
+
+    async def _answers(self, metrics: RaftMetrics, claimed_boot: Boot | None) -> dict[PeerId, Recollection]:
+        """Ask each voter of every known configuration once, and return the answers.
+
+        An answer may name further voters, which are then asked too. A claim also goes to the
+        learners, because they may become voters later.
+        """
+        configurations = self.known(metrics)
+        met_peers = self._met_peers(metrics)
+        addresses = dict(met_peers)
+        addresses.update(_addresses(configurations))  # a configuration overrides the place where a peer was met
+        needed = voters_to_ask(self.me, configurations, {})
+        if claimed_boot is not None:
+            needed |= others_to_tell(self.me, configurations)
         answers: dict[PeerId, Recollection] = {}
         asked: set[PeerId] = set()
-        needed = voters_to_ask(self.me, known, {})
-        if claims is not None:
-            needed |= others_to_tell(self.me, known)
-        while whom := sorted((needed | guides) - asked):
-            asked.update(whom)
-            replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claims) for peer in whom))
-            answers |= {peer: reply for peer, reply in zip(whom, replies, strict=True) if reply is not None}
+        while batch := sorted(needed.union(met_peers) - asked):
+            asked.update(batch)
+            replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claimed_boot) for peer in batch))
+            answers |= {peer: reply for peer, reply in zip(batch, replies, strict=True) if reply is not None}
             for reply in answers.values():
-                addresses = _addresses((reply.committed_membership, reply.membership)) | addresses
-            needed |= voters_to_ask(self.me, known, answers)
+                for peer, address in _addresses((reply.committed_membership, reply.membership)).items():
+                    addresses.setdefault(peer, address)  # an answer only adds the addresses that are missing
+            needed |= voters_to_ask(self.me, configurations, answers)
         return {peer: answer for peer, answer in answers.items() if peer in needed}
 
-    def known(self, seen: RaftMetrics) -> Known:
+    def _met_peers(self, metrics: RaftMetrics) -> dict[PeerId, str]:
+        """Return the addresses of the peers that this node has met, but only if its log was wiped.
+
+        Such a node knows at most the initial members, and all of them may have been replaced since.
+        So it asks these peers too, only to learn who the voters are.
+        """
+        if not metrics.membership.membership.is_empty:
+            return {}
+        return {met.peer: met.address for met in self._data_dir.identity.known if met.address}
+
+    def known(self, metrics: RaftMetrics) -> Known:
         """Return the configurations whose voters are asked first. A wiped log has no configuration,
         so the cluster's first configuration is used then.
         """
-        if seen.membership.membership.is_empty:
+        if metrics.membership.membership.is_empty:
             first = StoredMembership(membership=self._data_dir.identity.membership)
             return first, first
-        return seen.committed_membership, seen.membership
+        return metrics.committed_membership, metrics.membership
 
-    def judge(self, seen: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> Verdict:
-        """Return the result of a round of questions. `seen` is the metrics of this node when the
-        round began.
-        """
+    def judge(self, metrics: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> Verdict:
+        """Return the result of a round of questions. `metrics` are this node's, from when the round began."""
         identity = self._data_dir.identity
-        stored = HardState(seen.vote, seen.recovery)
+        stored = HardState(metrics.vote, metrics.recovery)
         was_running = identity.copied is Copied.RUNNING
-        return judge(self.me, stored, seen.last_log, self.known(seen), identity.boots, answers, was_running=was_running)
+        return judge(
+            self.me, stored, metrics.last_log, self.known(metrics), identity.boots, answers, was_running=was_running
+        )
 
-    async def _ask_one(self, peer: PeerId, address: str, claims: Boot | None) -> Recollection | None:
+    async def _ask_one(self, peer: PeerId, address: str, claimed_boot: Boot | None) -> Recollection | None:
         try:
-            reply = await self._ask(address, BootstrapQuery(self._data_dir.identity.cluster, self.me, claims))
+            reply = await self._ask(address, BootstrapQuery(self._data_dir.identity.cluster, self.me, claimed_boot))
         except RaftError:
             return None
         return reply.recollection if (reply.node_id, reply.incarnation) == peer else None
@@ -251,5 +271,10 @@ class CopiedDirectory:
         return not await wait_set(self._contacted, ALONE_S)
 
 
-def _addresses(known: Known) -> dict[PeerId, str]:
-    return {peer: item.membership.nodes[peer.node_id].raft for item in known for peer in item.membership.members()}
+def _addresses(configurations: Known) -> dict[PeerId, str]:
+    """Return the raft addresses of all members. Where two configurations differ, the later one counts."""
+    addresses = {}
+    for stored in configurations:
+        for peer in stored.membership.members():
+            addresses[peer] = stored.membership.nodes[peer.node_id].raft
+    return addresses

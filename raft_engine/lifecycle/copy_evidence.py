@@ -43,9 +43,11 @@ class Evidence(msgspec.Struct, frozen=True):
 
     Attributes:
         last: The end of the log in the copy.
+        answers: What each answering voter knows about the node.
         silent: The voters that did not answer.
         runs_at: Where another process runs as this node.
         outdated: Why this is not the newest directory of the node, or "" if no reason is known.
+        beside: The other directories of the same incarnation near this one.
         knows_members: False for a wiped log, which names no members to ask.
     """
 
@@ -76,7 +78,9 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
     moved = await in_thread(read_moved, path, Files())
     me = PeerId(identity.node_id, identity.incarnation)
     addresses = {known.node_id: known.address for known in identity.known if known.address}
-    addresses |= _addresses(newest) | {node_id: address.raft for node_id, address in moved.items()}
+    # Each further source overrides the earlier ones.
+    addresses.update(_addresses(newest))
+    addresses.update({node_id: address.raft for node_id, address in moved.items()})
     request = BootstrapQuery(identity.cluster, me)
 
     async def reply_of(node_id: NodeId) -> BootstrapReply | None:
@@ -86,7 +90,7 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
         return None
 
     asking_own_address = asyncio.create_task(reply_of(me.node_id))
-    configurations = (newest, newest)
+    configurations = (newest, newest)  # the committed and the newest one, which the files do not tell apart
     answers: dict[PeerId, Recollection] = {}
     asked: set[PeerId] = set()
     while whom := voters_to_ask(me, configurations, answers) - asked:

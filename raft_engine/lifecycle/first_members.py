@@ -1,5 +1,6 @@
-"""Forms the cluster that the settings of its initial members name, as soon as they answer each other,
-or finds that it has started without this node.
+"""Forms a cluster from the initial members in the node's settings, as soon as they all answer.
+
+If the cluster has already started without this node, the node raises an alarm and waits to be admitted.
 """
 
 from __future__ import annotations
@@ -83,7 +84,10 @@ class FirstMembers:
             self._forming.cancel()
 
     async def is_being_admitted(self, members: Mapping[NodeId, NodeAddress]) -> bool:
-        """Ask the members whether this empty node will be admitted without an operator. Callers share a question."""
+        """Ask the members whether this empty node will be admitted without an operator.
+
+        Concurrent callers share one round of requests.
+        """
 
         async def ask() -> None:
             query = BootstrapQuery(self._identity.cluster, PeerId(self._identity.node_id, self._identity.incarnation))
@@ -132,11 +136,11 @@ class FirstMembers:
         replies = await asyncio.gather(
             *(self.ask(address.raft, request) for address in members.values()), return_exceptions=True
         )
-        known = {
+        answers = {
             node_id: reply for node_id, reply in zip(members, replies, strict=True) if isinstance(reply, BootstrapReply)
         }
-        started = bootstrap.started_without(self.answer(request), known)
-        reported = [known[node_id].membership for node_id in started]
+        started = bootstrap.started_without(self.answer(request), answers)
+        reported = [answers[node_id].membership for node_id in started]
         firsts = [membership for membership in reported if membership is not None]
         is_new = bool(firsts) and not any(membership.names(self._identity.node_id) for membership in firsts)
         return started, is_new

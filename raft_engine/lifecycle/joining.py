@@ -46,11 +46,11 @@ def members_of(cluster_id: str, directory: Path, identity: Identity | None, tls:
 
 
 def refuse_second_cluster(site: Site, identity: Identity | None, members: Membership, tls: NodeTls) -> None:
-    """Check that no running node has a member at the address of this stopped node.
+    """Check that no running cluster still lists the address of this stopped node as a member.
 
     Args:
         members: The members in a backup. They are asked only if one of them had the stopped node's
-            address. Otherwise the restore is a rehearsal.
+            address. Otherwise the restore is a rehearsal on another machine, and their cluster may keep running.
 
     Raises:
         WouldLose: A running node has a member at that address, or something answers at a member's
@@ -74,10 +74,10 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
                 path=str(site.directory),
                 hint="stop all other nodes and any proxy at their raft addresses, or correct the TLS settings of this node",
             )
-        known = reply.recollection
-        if known is None or known.copied == "fenced":
+        recollection = reply.recollection
+        if recollection is None or recollection.copied == "fenced":
             continue
-        if any(address.raft == own for address in known.membership.membership.nodes.values()):
+        if any(address.raft == own for address in recollection.membership.membership.nodes.values()):
             raise WouldLose(
                 f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own} as a member: "
                 "there would be two clusters; nothing was changed",

@@ -1,28 +1,32 @@
 """Keeps the key-value store from applying an application's log, and the reverse.
 
-Only these two kinds are told apart, because an application may rename or replace its class. An empty
-log is marked with the kind of the node that starts on it. The mark is in the log's directory, so it
-moves with the log in a wipe and in its undo. A log of an earlier release has no mark, and is judged
-by its contents. Doubt never refuses a start, because all nodes of a cluster would have the same doubt.
+Only these two kinds are told apart, because an application may rename or replace its class.
+`MemoryStore` and `DiskStore` have the kind `store`, even if you pass them to `open_raft`. A state
+machine that subclasses or holds one of them, or sets `backup_kind = "raft_engine.kv"`, opens both kinds.
 
-Without a mark, the first matching line decides:
+**The mark.** An empty log is marked with the kind of the node that starts on it. The mark is the file
+`log/kind`, so it moves with the log in a wipe and in its undo. It has one line without a checksum,
+`store` or `application`. A start or a recovery with the other kind of state machine raises
+`WrongDirectory`.
 
-- a full snapshot that is not the store's; or no snapshot of the store, and commands of which none is
-  the store's → application.
-- `sm/served-class` → application.
-- `sm/state-<n>.db`, unless the log has no command of the store and the application keeps its state on
-  disk → store.
-- commands or a snapshot of the store, without a database → unknown; only a replicated class is refused.
+**Without a mark,** as in a log of an earlier release, the first matching row decides. The *data* is the
+newest snapshot if that is a full one, and otherwise the commands in the log (`format_of_data`).
 
-Nodes report their kind in handshakes as `machine_kind`, and refuse a peer of the other kind. The field
-is empty if the node may work with both, and is missing before version 0.5. With such a leader, an empty
-store or replicated class stops at the first data of the other kind. A custom state machine is not
-protected in that case.
+    evidence                                                    refused for
+    the data has an application's format                        the store
+    `sm/served-class` names a class outside `raft_engine.kv`    the store
+    the store's format, and a database `sm/state-<n>.db`        every application
+    such a database alone                                       applications without files of their own
+    the store's format alone                                    replicated classes
+    none of these                                               no state machine
 
-The mark is the file `log/kind`. It has one line without a checksum, `store` or `application`. A start
-or a recovery with the other kind of state machine raises `WrongDirectory`. `MemoryStore` and
-`DiskStore` have the kind `store`, even if you pass them to `open_raft`. A state machine that subclasses
-or holds one of them, or sets `backup_kind = "raft_engine.kv"`, opens both kinds.
+Each row refuses only the state machines that cannot have left this evidence. A refusal on mere
+suspicion could stop a whole cluster, because all its nodes have the same evidence.
+
+**Peers.** Nodes report their kind in handshakes as `machine_kind`, and refuse a peer of the other kind.
+The field is empty if the node may work with both, and is missing before version 0.5. With such a leader,
+an empty store or replicated class stops at the first data of the other kind. A custom state machine is
+not protected in that case.
 """
 
 from __future__ import annotations
@@ -45,6 +49,7 @@ from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import APPLICATION, DATABASE, STORE, STORE_FORMAT, MachineKind
 
 KIND_FILE: Final = Path(LOG_DIRECTORY, "kind")
+_NO_MARK: Final = ""
 _WORDS: Final = {STORE: "the key-value store", APPLICATION: "an application's state machine"}
 
 
@@ -69,17 +74,23 @@ class KindGuard:
             StorageFailed: The disk failed.
         """
         data_dir = self._data_dir
-        self._is_unconfirmed = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
-        found = kind.mark if self._is_unconfirmed else check_kind(data_dir.path, kind)
-        if found == kind.mark:
+        is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
+        self._is_unconfirmed = is_empty
+        log_kind = kind.mark if is_empty else check_kind(data_dir.path, kind)
+        if is_empty and kind is MachineKind.REPLICATED:
             # The first entry of a replicated class shows its kind. An earlier mark would keep the
             # store from a log that the class has received by mistake.
-            write_mark(data_dir.path, "" if self._is_unconfirmed and kind is MachineKind.REPLICATED else found)
-        announces = kind is MachineKind.KEY_VALUE or (kind.refuses and found != STORE_FORMAT)
-        self.announced = kind.mark if announces else ""
+            write_mark(data_dir.path, _NO_MARK)
+        elif log_kind == kind.mark:
+            write_mark(data_dir.path, kind.mark)
+        self.announced = _kind_to_announce(kind, log_kind)
 
     def why_refused(self, announced: str) -> str:
-        """Return why a peer that reports this kind is refused, or "" if it is accepted."""
+        """Return why a peer that reports this kind is refused, or "" if it is accepted.
+
+        A peer that reports the same kind also confirms the cluster's kind, which ends the check in
+        `on_bad_command`.
+        """
         if announced == self.announced:
             self._is_unconfirmed = False
         elif self.announced and announced in _WORDS:
@@ -97,35 +108,57 @@ class KindGuard:
         """
         path = self._data_dir.path
         if self._is_unconfirmed and format_of_data(path) == APPLICATION:
-            write_mark(path, "")  # from now on, the contents decide
-            check_kind(path, MachineKind.KEY_VALUE)
+            write_mark(path, _NO_MARK)  # from now on, the contents decide
+            check_kind(path, MachineKind.KEY_VALUE)  # raises the refusal that every later start gets too
         self._is_unconfirmed = False
 
 
+def _kind_to_announce(kind: MachineKind, log_kind: str) -> str:
+    """Return the kind that a node reports to its peers, or "" if it may work with both kinds."""
+    if kind is MachineKind.KEY_VALUE:
+        return STORE
+    if kind is MachineKind.BUILT_ON_STORE:
+        return ""
+    if log_kind == STORE_FORMAT:  # this application uses the store's commands, so its peers may be stores
+        return ""
+    return APPLICATION
+
+
 def check_kind(path: Path, kind: MachineKind) -> str:
-    """Return the kind of the log in a data directory, or "" if that is unknown. Nothing is changed.
+    """Check that this state machine may use the log in a data directory. Nothing is changed.
+
+    Returns:
+        The kind of the log: `STORE` or `APPLICATION`. If the evidence is weaker, `STORE_FORMAT` or
+        `DATABASE`. If there is no evidence, "".
 
     Raises:
         WrongDirectory: The log belongs to the other kind of state machine.
     """
-    found = _line_in(path / KIND_FILE)
-    if found == kind.mark:
-        return found
-    data = format_of_data(path)
-    served = _line_in(path / STATE_MACHINE_DIRECTORY / CLASS_FILE)
-    if data == APPLICATION:  # even against a mark, as a store that joined by mistake has left one
-        found = data
-    elif found not in _WORDS:
-        found = _kind_without_mark(path, data, served)
-    if found not in kind.refuses:
-        return found
-    if found == APPLICATION:
-        name = served or "MODULE:CLASS (for example, Shared), or open the directory with the application"
+    mark = _line_in(path / KIND_FILE)
+    if mark == kind.mark:
+        return mark
+    data_format = format_of_data(path)
+    served_class = _line_in(path / STATE_MACHINE_DIRECTORY / CLASS_FILE)
+    if data_format == APPLICATION:  # this outweighs the mark, which a store that joined by mistake may have left
+        log_kind = APPLICATION
+    elif mark in {STORE, APPLICATION}:
+        log_kind = mark
+    else:
+        log_kind = _kind_without_mark(path, data_format, served_class)
+    if log_kind in kind.refuses:
+        raise _wrong_directory(path, log_kind, served_class)
+    return log_kind
+
+
+def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirectory:
+    if log_kind == APPLICATION:
+        owner = _WORDS[APPLICATION]
+        name = served_class or "MODULE:CLASS (for example, Shared), or open the directory with the application"
         hint = f"add --state-machine {name}"
     else:
-        found = STORE
+        owner = _WORDS[STORE]
         hint = "give the application its own directory; to serve the store, leave out --state-machine"
-    raise WrongDirectory(f"this directory has the data of {_WORDS[found]}", path=str(path), hint=hint)
+    return WrongDirectory(f"this directory has the data of {owner}", path=str(path), hint=hint)
 
 
 def _kind_without_mark(path: Path, data_format: str, served_class: str) -> str:
@@ -138,27 +171,34 @@ def _kind_without_mark(path: Path, data_format: str, served_class: str) -> str:
 
 
 def format_of_data(path: Path) -> str:
-    """Return whose format the newest snapshot has or, if that does not tell, the commands in the log.
+    """Return whose format the data in a directory has: `STORE_FORMAT`, `APPLICATION` or `DATABASE`.
 
-    One command of the store outweighs any number of others, which the store skips. The result is ""
-    if there is no data, or if the data is damaged; a start reports damage with its own advice.
+    A full snapshot decides. Otherwise one command of the store outweighs any number of other commands,
+    because the store skips those. Without such a command, a point (a snapshot without data) beside a
+    database gives `DATABASE`.
+
+    The result is "" if there is no data, or if the data is damaged; a start reports damage with its own advice.
     """
     with suppress(StorageError, OSError):
         snapshot = newest_snapshot(path)
-        found = ""
+        has_point_and_database = False
         if snapshot is not None:
             meta, chunks = snapshot
             if not meta.is_point:
+                # raftctl's own keys, which begin with `MARK`, may precede the state machine's data.
                 first = next((chunk for chunk in chunks if not chunk.startswith(MARK)), b"")
                 return STORE_FORMAT if begins_stream(first) else APPLICATION
-            if _has_database(path):
-                found = DATABASE
+            has_point_and_database = _has_database(path)
+        has_other_commands = False
         for entry in entries_in(path):
             if entry.kind == EntryKind.NORMAL:
                 if isinstance(decode_command(entry.data), Command):
                     return STORE_FORMAT
-                found = found or APPLICATION
-        return found
+                has_other_commands = True
+        if has_point_and_database:
+            return DATABASE
+        if has_other_commands:
+            return APPLICATION
     return ""
 
 

@@ -1,4 +1,8 @@
-"""Stores the starts that this node knows of its peers, in the background."""
+"""Stores the latest start (boot) of each peer that this node knows, in the background.
+
+With this record, the node recognises a peer that runs on an older copy of its data directory
+(`transport/rollback_detection`).
+"""
 
 from __future__ import annotations
 
@@ -28,12 +32,12 @@ class KnownStarts:
     def __init__(self, data_dir: DataDir, run: Run) -> None:
         self._data_dir = data_dir
         self._run = run
-        self._keeping: asyncio.Task[None] | None = None
+        self._saving: asyncio.Task[None] | None = None
         known = data_dir.identity.known
         self.boots = Boots(
             mine=lambda: data_dir.identity.boots,
             known={item.peer: item.boot for item in known},
-            changed=self._keep,
+            changed=self._start_saving,
             addresses={item.peer: item.address for item in known if item.address},
             took_part={item.peer: item.took_part for item in known if item.took_part is not None},
         )
@@ -43,16 +47,18 @@ class KnownStarts:
         that refusal is stored durably, or if `start` is not the peer's known start.
         """
         self.boots.takes_part(peer, start)
-        await asyncio.wait([self._keep()])
+        await asyncio.wait([self._start_saving()])
         if self.boots.known.get(peer) != start:
             return True
+        # `took_part` names the earlier start that is still accepted, so the refusal is stored once it is None.
         stored = self._data_dir.identity.known
         return any(item.peer == peer and item.boot == start and item.took_part is None for item in stored)
 
-    def _keep(self) -> asyncio.Task[None]:
-        if self._keeping is None or self._keeping.done():
-            self._keeping = self._run(self._save())
-        return self._keeping
+    def _start_saving(self) -> asyncio.Task[None]:
+        """Start the writing task unless it runs, and return it."""
+        if self._saving is None or self._saving.done():
+            self._saving = self._run(self._save())
+        return self._saving
 
     async def _save(self) -> None:
         """Store the known starts, and repeat that until no new starts have arrived during the write."""

@@ -48,30 +48,31 @@ async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
 
 
 async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
-    seen = raft.metrics()
+    """Return a record of when this node held every acknowledged write, or None if that cannot be shown now."""
+    own = raft.metrics()
     now = Files().utc_now()
-    if seen.leader is None:
+    if own.leader is None:
         return None
-    if seen.state is ServerState.LEADER:
-        others = len(seen.membership.membership.voter_ids()) > 1
-        if others and seen.last_quorum_acked_ms_ago is None:
+    if own.state is ServerState.LEADER:
+        has_other_voters = len(own.membership.membership.voter_ids()) > 1
+        if has_other_voters and own.last_quorum_acked_ms_ago is None:
             return None
-        at = now - timedelta(milliseconds=seen.last_quorum_acked_ms_ago or 0.0)
-        return Contact(_text(at), seen.leader, seen.term, seen.last_log)
-    address = seen.membership.membership.nodes.get(seen.leader)
+        at = now - timedelta(milliseconds=own.last_quorum_acked_ms_ago or 0.0)
+        return Contact(_text(at), own.leader, own.term, own.last_log)
+    address = own.membership.membership.nodes.get(own.leader)
     if address is None:
         return None
     identity = data_dir.identity
     reply = await ask(address.raft, BootstrapQuery(identity.cluster, PeerId(identity.node_id, identity.incarnation)))
-    known = reply.recollection
-    if known is None or known.vote.term != seen.term:
+    leader = reply.recollection
+    if leader is None or leader.vote.term != own.term:
         return None
 
-    def has_caught_up(metrics: RaftMetrics) -> bool:
-        return metrics.term != seen.term or metrics.last_log >= known.last
+    def is_wait_over(metrics: RaftMetrics) -> bool:
+        return metrics.term != own.term or metrics.last_log >= leader.last
 
-    reached = await raft.wait(timeout_s=EVERY_S).metrics(has_caught_up, f"a log up to {known.last}")
-    return Contact(_text(now), seen.leader, seen.term, known.last) if reached.term == seen.term else None
+    reached = await raft.wait(timeout_s=EVERY_S).metrics(is_wait_over, f"a log up to {leader.last}")
+    return Contact(_text(now), own.leader, own.term, leader.last) if reached.term == own.term else None
 
 
 def _text(moment: datetime) -> str:

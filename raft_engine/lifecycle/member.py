@@ -89,7 +89,9 @@ class OlderMemberError(RaftError):
 
 @dataclass(eq=False, repr=False)
 class Member:
-    """Owns an open `DataDir`. Call `start_raft` first and `close` at the end.
+    """Runs the engines of one node, one after the other, on an open `DataDir` that it owns.
+
+    Call `start_raft` first and `close` at the end.
 
     Attributes:
         on_failure: Called when the engine has failed and the next start is possible.
@@ -128,7 +130,9 @@ class Member:
         self._moved: dict[NodeId, str] = {}
         """Raft addresses that override the configuration; shared with the transport."""
         self._lock = asyncio.Lock()
+        """Held while the engine is started or stopped, and while its data is moved."""
         self._connected_peers: Callable[[], set[PeerId]] = set
+        """Returns the peers that the engine is connected to: an empty set before the first start."""
         self._stopped = StoppedStatus(
             lambda: TcpTransport(
                 self.identity.cluster,
@@ -145,6 +149,7 @@ class Member:
         )
         self._tasks = Tasks()
         self._restart: asyncio.Task[None] | None = None
+        """The restart of the engine that follows the forming of the cluster."""
         self.first = FirstMembers(
             data_dir=self.data_dir,
             address=lambda: self.address,
@@ -162,8 +167,10 @@ class Member:
         self._cannot_start: tuple[Alarm, ...] = ()
         """The alarm about the damage that made the last start fail, until the files are replaced."""
         self._data_elsewhere = ""
+        """A sentence that says where the data of this empty node seems to be, or ""."""
         self._is_closing = False
         self._is_boot_named = False
+        """Whether this start of the process (its boot) has stored the random name by which peers know it."""
         self._cluster_ids: dict[NodeId, str] = {}
         """The cluster ids reported by peers while this node had none."""
 
@@ -235,7 +242,13 @@ class Member:
             await self._start()
 
     async def start_or_stay(self, *, on_damage: bool = True) -> None:
-        """Start the first engine, or go on without one if a later attempt may help or, with `on_damage`, a rebuild.
+        """Start the first engine. If that fails but can be put right, keep running without an engine.
+
+        The node keeps running if the failure of the disk may pass, and then tries again later.
+
+        Args:
+            on_damage: Whether the node also keeps running if its files are damaged, so that an
+                operator can rebuild it.
 
         Raises:
             RaftError: The node has lost its vote, or the start has failed for another reason.
@@ -244,7 +257,8 @@ class Member:
             await self.start_raft()
         except RaftError as error:
             reported = self._report_damage(error) if on_damage else error
-            if not (self._cannot_start or may_pass(error)):
+            waits_for_rebuild = bool(self._cannot_start)
+            if not (waits_for_rebuild or may_pass(error)):
                 raise
             await self.stay_stopped()
             self._note_failed_start(reported)
@@ -335,7 +349,10 @@ class Member:
         return aside
 
     async def _keep_stopped(self) -> None:
-        """Make sure that the data can be moved. A retry may have started the engine since the caller has looked."""
+        """Check that the engine is stopped, and call off its planned start, so that the data can be moved.
+
+        The caller's own check is not enough, because a retry may have started the engine since.
+        """
         if self.raft is not None:
             raise WouldLose("the engine has started again", path=str(self.data_dir.path), hint="stop the engine first")
         self._end_retries()
@@ -407,23 +424,27 @@ class Member:
     async def _start(self) -> None:
         if self.raft is not None:
             return
-        was_open = await self._stopped.close()
+        was_serving_status = await self._stopped.close()  # the engine needs the raft address
         self._cannot_start = ()
         try:
             await self._start_engine()
         except RaftError as error:
-            if was_open:
+            if was_serving_status:
                 await self._stopped.open()
             if not may_pass(error):
                 self._end_retries()
-            if self.last_metrics is not None:  # the process outlives this failure
+            is_first_start = self.last_metrics is None
+            if not is_first_start:  # the process keeps running, so its status has to show the damage
                 reported = self._report_damage(error)
                 if reported is not error:
                     raise reported from error
             raise
 
     def _report_damage(self, error: RaftError) -> RaftError:
-        """Raise the alarm `cannot_start` if only a rebuild helps, and return the error with the hint of that alarm."""
+        """Set the alarm `cannot_start` if `error` is damage that only a rebuild of the node repairs.
+
+        Return a new error with the hint of that alarm, or else `error` itself.
+        """
         node_id = self.me.node_id
         if not isinstance(error, Damaged):
             return error
@@ -462,6 +483,7 @@ class Member:
         )
         try:
             if self.identity.cluster_id and self.identity.has_promised and not self.identity.fenced:
+                # A voter may report that this cluster was replaced, which fences the node before it takes part.
                 await transport.introduce(self._other_voters(), INTRODUCTION_S)
             raft = await Raft.start(
                 self.config,
@@ -588,7 +610,11 @@ class Member:
             self._retry.cancel()
 
     async def _start_again(self, old: Raft | None, why: str) -> None:
-        """Replace the engine `old`, unless it was stopped meanwhile. The switches are kept, so that a drain goes on."""
+        """Replace the engine `old` with a new one, unless it was stopped or replaced meanwhile.
+
+        `old` is None if no engine runs. The new engine takes over the runtime flags of the previous
+        one, so that a drained node stays drained.
+        """
         async with self._lock:
             if self.raft is not old or self.final_failure():
                 return
@@ -606,7 +632,7 @@ class Member:
         assert self.last_metrics is not None, "the process outlives only an engine, or `stay_stopped`"
         name_node(error, self.me.node_id)
         logger.critical("the engine cannot start: %s", error)
-        self._error = None if self._cannot_start else error
+        self._error = None if self._cannot_start else error  # damage has its own alarm, and waits for a rebuild
         alarms = () if self._error is None else (failure_alarm(self._error),)
         self.last_metrics = msgspec.structs.replace(self.last_metrics, alarms=alarms)
         self._plan_retry()
@@ -637,16 +663,23 @@ class Member:
             await self._copy.confirm(raft, lambda: self.raft is raft)
 
     async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
+        """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker.
+
+        An asker on a copied directory may claim its place for its present boot (`copied_directory`).
+        It takes this node's recollection as consent, so the recollection is sent only after the claim is durable.
+        """
         if not isinstance(request, BootstrapQuery) or request.asker is None:
             return msgspec.structs.replace(self._responder.answer(request), machine_kind=self.kind.announced)
-        is_settled = request.claims is None or await self._starts.let_take_part(request.asker, request.claims)
+        may_recollect = True
+        if request.claims is not None:
+            may_recollect = await self._starts.let_take_part(request.asker, request.claims)
         reply = self._responder.answer(request)
-        if not is_settled or self.raft is None:
+        if not may_recollect or self.raft is None:
             return reply
-        seen = self.raft.metrics()
-        recollection = self._copy.recollect(request.asker, seen)
+        metrics = self.raft.metrics()
+        recollection = self._copy.recollect(request.asker, metrics)
         return msgspec.structs.replace(
-            reply, recollection=recollection, admits=admits(seen, self.raft.config, request.asker)
+            reply, recollection=recollection, admits=admits(metrics, self.raft.config, request.asker)
         )
 
     # -- joining -----------------------------------------------------------------------------------
@@ -661,9 +694,9 @@ class Member:
         with contextlib.suppress(RaftError):
             while self.raft is raft and not self.identity.cluster_id:
                 version = raft.version
-                seen = raft.metrics()
-                cluster_id = self._cluster_ids.get(seen.leader) if seen.leader is not None else None
-                if cluster_id and seen.membership.membership.is_member(self.me):
+                metrics = raft.metrics()
+                cluster_id = self._cluster_ids.get(metrics.leader) if metrics.leader is not None else None
+                if cluster_id and metrics.membership.membership.is_member(self.me):
                     async with self._lock:
                         joined = msgspec.structs.replace(self.identity, cluster_id=cluster_id)
                         await in_thread(self.data_dir.save_identity, joined)
@@ -727,7 +760,7 @@ class Member:
         )
         try:
             return await member_status(raft_address, hello, ASK_TIMEOUT_S, self.tls, node_id)
-        except ClosedError:
+        except ClosedError:  # an earlier version hangs up on this hello, but still answers a bootstrap query
             reply = await self._ask(raft_address, BootstrapQuery(self.identity.cluster))
         raise OlderMemberError(PeerId(reply.node_id, reply.incarnation))
 

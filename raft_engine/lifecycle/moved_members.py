@@ -27,12 +27,12 @@ async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
     """
     while True:
         version = raft.version
-        seen = raft.metrics()
-        nodes = seen.membership.membership.nodes
+        metrics = raft.metrics()
+        nodes = metrics.membership.membership.nodes
         differing: dict[int, NodeAddress] = {
             node_id: address for node_id, address in moved.items() if nodes.get(node_id, address) != address
         }
-        if nodes and not differing and seen.membership == seen.committed_membership:
+        if nodes and not differing and metrics.membership == metrics.committed_membership:
             logger.info("the cluster's membership now has the new addresses of node %s", ", ".join(map(str, sorted(moved))))
             return
         if raft.is_leader and differing:

@@ -95,8 +95,9 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
             finish_replacement(path, _FILES)
             identity = load_identity(path, _FILES)
             if identity is not None:
-                may_be_renamed = joins != "" and (joins != identity.cluster_id or not identity.has_promised)
-                check_belongs(identity, path, site.cluster, identity.node_id if may_be_renamed else site.node_id)
+                is_member_there = joins == identity.cluster_id and identity.has_promised
+                may_change_node_id = joins != "" and not is_member_there
+                check_belongs(identity, path, site.cluster, identity.node_id if may_change_node_id else site.node_id)
             yield Locked(identity, last_replaced(path, identity, _FILES), was_interrupted)
         finally:
             lock.release()
@@ -131,10 +132,12 @@ def begin_with_backup(
     cluster_id: str = "",
     check: Callable[[Membership], None] = lambda _members: None,
 ) -> Begun:
-    """Turn a locked directory into the directory of the only voter of a new cluster that has the
-    backup's state.
+    """Begin a new cluster with the state of a backup, in a locked directory. This node is the only voter.
 
     Args:
+        read: Reads the next bytes of the backup.
+        name: What messages call the backup.
+        identity: The present identity of the directory, if it has one.
         replaces: Whether nodes of the old cluster that start again must stop.
         cluster_id: The id of the new cluster. With "", a random id is generated.
         check: Called with the backup's members before anything is changed. It may raise an exception.
@@ -145,31 +148,31 @@ def begin_with_backup(
         WouldLose: The backup has another kind of state. Nothing was changed.
     """
     reader = BackupReader(read, name)
-    found = reader.description
-    if found.state_machine != kind.name:
+    backup = reader.description
+    if backup.state_machine != kind.name:
         raise WouldLose(
-            f"this is the state of {found.state_machine}, not of {kind.name}; nothing was changed",
+            f"this is the state of {backup.state_machine}, not of {kind.name}; nothing was changed",
             path=name,
             hint="restore it with the program that made it; if only the name or module of the class differs, "
-            f"set backup_kind = {found.state_machine!r} in the class",
+            f"set backup_kind = {backup.state_machine!r} in the class",
         )
-    check(found.membership.membership)
-    base = _base_after([found.last_log_id, _last_entry(site.directory)], site.node_id)
+    check(backup.membership.membership)
+    base = _base_after([backup.last_log_id, _last_entry(site.directory)], site.node_id)
     is_blank = identity is not None and not identity.has_promised
     if identity is None or not is_blank:
         new = Identity(site.cluster, site.node_id, new_incarnation(_FILES))
     else:  # keep the identity, because other nodes may know its starts
         new = msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
-    replaced = (_replaced_by_backup(found, identity),) if replaces else ()
+    replaced = (_replaced_by_backup(backup, identity),) if replaces else ()
     new = msgspec.structs.replace(new, cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES), replaces=replaced)
     retired = begin_cluster(
         site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES, kind.build
     )
     write_mark(site.directory, kind.machine.mark)
-    if retired and is_blank:
+    if retired and is_blank:  # a blank node had no data to keep
         remove_tree(site.directory / retired, _FILES)
         retired = ""
-    return Begun(retired, new.cluster_id, found)
+    return Begun(retired, new.cluster_id, backup)
 
 
 def _base_after(ends: list[LogId], node_id: NodeId) -> LogId:

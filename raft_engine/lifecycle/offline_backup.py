@@ -32,6 +32,7 @@ from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import SnapshotMeta
 
 _TERMS_MAX: Final = 1000
+"""The description of a backup records the last entry of at most this many terms."""
 
 
 class SavedOffline(NamedTuple):
@@ -68,7 +69,8 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
     identity = _identity_of(directory, files)
     hint = "only the application that embeds the engine can read this data"
     no_keys = StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
-    if format_of_data(directory) == APPLICATION:  # not the mark: the keys of an application's own store can be saved
+    # The data decides, not the log's mark, because an application that is built on the store has keys too.
+    if format_of_data(directory) == APPLICATION:
         raise no_keys
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:
         with replayed(directory, KEY_VALUE_STATE, Path(scratch) / "state", files, skip_damaged=skip_damaged) as state:

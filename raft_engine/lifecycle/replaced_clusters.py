@@ -27,7 +27,8 @@ class ReplacedClusters:
 
     Args:
         run: Starts a task that the member awaits when it closes.
-        superseded: Has the same meaning as in `Succession`.
+        superseded: Called with a cluster id and a message, when a peer reports that the cluster with
+            that id has replaced this node's cluster.
     """
 
     def __init__(

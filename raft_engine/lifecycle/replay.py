@@ -1,10 +1,10 @@
 """Rebuilds the newest state that can be read in a stopped node's data directory, for a backup or a
 recovery.
 
-A state can begin with a full snapshot, the state machine's own files, a leader's file that waited
-for its installation, or nothing at all. The log continues that beginning. The directory is
-inspected first, and the intact beginning that leads to the latest entry is used. Nothing in the
-directory is changed.
+The state is rebuilt from a *beginning*, to which the later entries of the log are applied. A beginning
+is a full snapshot, the state machine's own files, a leader's database file that was received but not
+yet installed, or the empty state. The directory is inspected first, and the intact beginning that
+leads to the latest entry is used. Nothing in the directory is changed.
 """
 
 from __future__ import annotations
@@ -54,9 +54,11 @@ class _Origin(enum.IntEnum):
     FILES = 1
     """The state machine's files. They are copied only if a snapshot and the log do not reach as far."""
     SNAPSHOT = 2
+    """A full snapshot or, with `NO_SNAPSHOT`, the empty state."""
     POINT = 3
     """The state machine's files, if the newest snapshot is a point and so has no data of its own."""
     RECEIVED = 4
+    """A leader's database file that was not yet installed."""
 
 
 class _Start(NamedTuple):
@@ -110,8 +112,8 @@ def replay(
 
     def chunks(scratch: Path) -> Iterator[bytes]:
         with replayed(path, kind, scratch, files, skip_damaged=on_left_out is not None) as state:
-            # A state machine on disk may be ahead of a damaged entry, at which the log counts as
-            # ended.
+            # A state beyond `last` is wrong only if the log led to it. A state machine on disk may also
+            # be ahead because the log counts as ended at a damaged entry, and that state is accepted.
             has_longer_log = state.last > last and state.last == state.log_end
             if state.last < last or has_longer_log:
                 message = f"the log ends with {state.last}, not with {last}; nothing was changed"
@@ -140,8 +142,8 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     report = (
         describe(path, state_machine=describe_state_machine(path / STATE_MACHINE_DIRECTORY)) if is_store else describe(path)
     )
-    found = list(readable_snapshots(path, files))
-    snapshots = [meta for meta, _ in found]
+    readable = list(readable_snapshots(path, files))
+    snapshots = [meta for meta, _chunks in readable]
     log = report["log"] or {}
     purged = log_id_in(log.get("purged"))
     log_end = log_id_in(log.get("last"))
@@ -153,12 +155,13 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
         if start.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
             received = received_path(path / SNAPSHOT_DIRECTORY, start.snapshot)
             machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), reached)
-        elif start.origin is not _Origin.SNAPSHOT:
+        elif start.origin is not _Origin.SNAPSHOT:  # the machine has opened the copied files
             reached = machine.applied()
             if reached < purged:
                 raise older_than_point(reached, start.entry, path)
         elif start.snapshot is not NO_SNAPSHOT:
-            machine.restore(found[snapshots.index(start.snapshot)][1], reached)
+            _meta, chunks = readable[snapshots.index(start.snapshot)]
+            machine.restore(chunks, reached)
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
         term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
         yield Replayed(
@@ -206,7 +209,7 @@ def _known_committed(report: Report, snapshots: list[SnapshotMeta]) -> LogId:
 
 def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_store: bool) -> Iterator[_Start]:
     """Yield the beginnings that are intact."""
-    yield _Start(_Origin.SNAPSHOT, BEFORE_LOG)
+    yield _Start(_Origin.SNAPSHOT, BEFORE_LOG)  # the empty state
     whole = {snapshot["snapshot_id"] for snapshot in report["snapshots"] or () if snapshot["is_whole"]}
     for meta in snapshots:
         if meta.snapshot_id in whole and not meta.is_point:
@@ -270,16 +273,18 @@ def _apply(apply: Callable[[list[Entry]], object], reached: LogId, entries: Iter
 
 
 def _entries_after(path: Path, end: LogId, purged: LogId, files: Files) -> Iterator[Entry]:
-    """Yield the entries that continue a state, up to the first entry that cannot be read. The
-    inspection has already reported that entry.
+    """Yield the entries that continue a state whose last entry is `end`.
+
+    There are none if the log has another entry at that index. The entries end before the first one
+    that cannot be read, which the inspection has already reported.
     """
     if purged.index == end.index and purged != end:
         return  # a start would reset the log to the snapshot
     with suppress(Damaged, OSError):
         entries = entries_in(path, end.index, files=files)
         if purged.index < end.index:
-            own = next(entries, None)
-            if own is None or own.log_id != end:
+            at_end = next(entries, None)
+            if at_end is None or at_end.log_id != end:
                 return
         for index, entry in enumerate(entries, end.index + 1):
             if entry.index != index:

@@ -18,10 +18,15 @@ def may_pass(error: BaseException | None) -> bool:
 
 
 class Pauses:
-    """Pauses that double. They outlast an engine, because an engine may start well and fail a moment later."""
+    """The pauses between attempts to start the engine. Each is twice as long as the previous one.
+
+    A successful start does not reset them, because an engine may start well and fail a moment later.
+    """
 
     def __init__(self) -> None:
-        self._pause_s = self._calm_at = 0.0
+        self._pause_s = 0.0
+        self._calm_at = 0.0
+        """The time from which a failure counts as a new one."""
 
     def next_s(self) -> float:
         """Return the pause before the next attempt."""
