@@ -4,8 +4,8 @@
  *
  * returns the first block of the keys from `start` up to `end` (NULL: no end) as `blocks.py`
  * encodes it, then its last key, and the length of that key and the number of rows as u32. It
- * returns NULL if a row is not as it was written or out of order; the plain twin,
- * `database.read_rows`, then reads the same rows and says what is wrong.
+ * returns NULL if a row is not as it was written or out of order; the same reader in Python,
+ * `tables.read_rows`, then reads the same rows and says what is wrong.
  *
  * It calls SQLite only through the table that the calling library passes, so it never uses a second
  * copy of the library. `extension.py` loads it. Source: sqlite.org/loadext.html.

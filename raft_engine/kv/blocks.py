@@ -47,7 +47,9 @@ class Block(NamedTuple):
         """The encoded rows, without the header of their array. That header has one byte for up to
         15 rows, and otherwise three bytes.
         """
-        return memoryview(self.data)[LENGTH.size + 2 + (1 if self.row_count < 16 else 3) :]
+        outer_bytes = 2  # the header of the outer array, and the tag
+        header_bytes = 1 if self.row_count < 16 else 3
+        return memoryview(self.data)[LENGTH.size + outer_bytes + header_bytes :]
 
 
 def framed(content: object) -> bytes:

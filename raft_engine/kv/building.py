@@ -70,12 +70,14 @@ class Builder:
     Attributes:
         key_count: The number of keys so far.
         data_bytes: The size of keys and values so far.
-        window_from: The number of the first idempotency key. The number may be set before that key
-            is added.
+        window_from: The number of the oldest idempotency key. Set it before `add_remembered`, unless it is 0.
     """
 
     def __init__(self, path: Path) -> None:
-        self.key_count = self.data_bytes = self.window_from = self._remembered_count = 0
+        self.key_count = 0
+        self.data_bytes = 0
+        self.window_from = 0
+        self._remembered_count = 0
         descriptor = os.open(path, os.O_CREAT | os.O_TRUNC | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
         os.close(descriptor)
         self._connection = connect(path, WRITER_CACHE_KIB)

@@ -196,7 +196,7 @@ def encode_put(key: bytes, value: bytes, condition: Condition | None = None, ide
     Raises:
         ValueError: An argument is out of bounds; the message names it.
     """
-    if not 1 <= len(key) <= KEY_BYTES_MAX:
+    if not 1 <= len(key) <= KEY_BYTES_MAX:  # saves the call for a valid key
         _check_key(key)
     if len(value) > VALUE_BYTES_MAX:
         raise ValueError(f"the value has {len(value)} bytes; at most {VALUE_BYTES_MAX} are allowed")

@@ -3,6 +3,9 @@
 The database is opened only through APSW. Python's `sqlite3` is another copy of SQLite: that copy
 would not see the locks of APSW's copy, and would write pages without their checksum.
 
+A *frame* is a changed page in the write-ahead log. It is *held* while a long read keeps a checkpoint from
+moving it into the file (`write_ahead_log.py`). A *scrub* is a node's periodic read of all its data.
+
 **Free pages.** SQLite shrinks the file by moving pages through the write-ahead log, which needs space.
 So a commit removes at most 1 MiB of free pages, and the others wait. The list of free pages has
 checksums, and the check of the structure covers it. The content of a free page is not checked, because
@@ -90,7 +93,7 @@ _STATEMENTS_CACHED: Final = 256
 """The size of the statement cache. Three statements have a separate form for each number of rows up
 to 64.
 """
-_OF_DAMAGE: Final = (
+_DAMAGE_ERRORS: Final = (
     "SQLITE_CORRUPT",
     "SQLITE_NOTADB",
     "SQLITE_FORMAT",
@@ -209,7 +212,7 @@ def raise_translated(error: Exception, doing: str, path: Path) -> NoReturn:
         raise storage_failed(error, doing, path) from error
     if code == apsw.SQLITE_IOERR_DATA:
         raise damaged_database(f"{doing}: a page is altered: its checksum does not match", path) from error
-    if name.startswith(_OF_DAMAGE) or isinstance(error, UnicodeDecodeError):
+    if name.startswith(_DAMAGE_ERRORS) or isinstance(error, UnicodeDecodeError):
         raise damaged_database(f"{doing}: SQLite reports: {error}", path) from error
     if name.startswith("SQLITE_CANTOPEN") and _is_too_full_for_a_file(path.parent):
         message = f"{doing} failed with {name}: the disk has no space for a new file ({path})"

@@ -93,7 +93,7 @@ class Converter:
 
     def _continue(self, attempt: _Attempt, changes: Mapping[bytes, Item | None]) -> Path | None:
         """Pass the changes on, and return the new file if the attempt is complete."""
-        # The attempt's check of the old file holds a view.
+        # While the attempt checks the old file, commits stay in the write-ahead log. Their checkpoint will need space.
         require_space(self._files, attempt.source.path.parent, attempt.source.wal.held.size)
         attempt.follow(changes)
         if not attempt.copied.done():
@@ -131,7 +131,9 @@ class _Attempt:
         self._waiting: deque[Mapping[bytes, Item | None]] = deque()
         self._next_key: bytes | None = b""
         """The keys before this key have been copied. None means that all keys have been copied."""
-        self._is_following = self._is_closed = False
+        self._is_following = False
+        """Whether the copying has begun. Earlier changes need not be repeated, because the copy reads them."""
+        self._is_closed = False
         with ExitStack() as opened:
             self._view = opened.enter_context(closing(source.pinned()))
             self._descriptor = files.open(self.path, create=True)
@@ -159,7 +161,7 @@ class _Attempt:
             Damaged: The old file is damaged.
             SnapshotDeferred: The disk has become too full.
         """
-        self.copied.result()
+        self.copied.result()  # raises the error of the thread, if it has failed
         builder = self._builder
         meta = self.source.meta
         try:

@@ -10,6 +10,10 @@ After a crash the file may be old, but it must never be torn. That rules out `sy
 with `MDB_NOSYNC`. The store runs each checkpoint itself, because SQLite would not report a failed sync
 in an automatic one.
 
+A *checkpoint* moves the *frames* (changed pages) of the write-ahead log into the file. A *view* is a long
+read transaction, such as that of a backup. While a view is open, the frames of later commits cannot be
+moved. They are then *held*, and `write_ahead_log.py` verifies them.
+
 Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; docs/internals/design.md.
 """
 
@@ -24,7 +28,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 import apsw
 
@@ -91,6 +95,7 @@ VACUUM_PAGES: Final = 256
 """The most pages by which one commit shrinks the file: 1 MiB."""
 _PAGES_PER_STEP: Final = 1024
 _REUSED_WAL_BYTES: Final = 4 * 1024 * 1024
+"""A write-ahead log of this size is not truncated after a commit."""
 _CHECKPOINT_TRIES: Final = 10
 _CHECKPOINT_RETRY_S: Final = 0.003
 """The pause before a checkpoint is retried. It is long enough for the read of one key, or of one
@@ -115,13 +120,26 @@ class Closed(Stopped):
     """The database is closed, perhaps because another database has replaced it."""
 
 
+class LookedUp(NamedTuple):
+    """What `listing.counts_after` has read from the database, and need not read again before the next commit.
+
+    Attributes:
+        applied: The last entry in the database at that time.
+        keys: The keys that were looked up.
+        sizes: For each batch of these keys, how many of them the database has, and their size.
+    """
+
+    applied: LogId | None
+    keys: set[bytes]
+    sizes: list[tuple[int, int]]
+
+
 class Database:
     """An open database, with a connection for the writing thread, and readers that any thread may use.
 
     Attributes:
         list_reader: The reader for lists, which must not delay the reads of single keys.
-        looked_up: The applied entry, the keys and their stored sizes at the last `listing.counts_after`.
-            The lock of `list_reader` protects it.
+        looked_up: The cache of `listing.counts_after`. The lock of `list_reader` protects it.
         free_pages: By how many pages the file can shrink.
     """
 
@@ -141,14 +159,15 @@ class Database:
         self._cluster_id = cluster_id
         self._files = files or Files()
         self._reading_file = threading.Lock()
-        self.looked_up: tuple[LogId | None, set[bytes], list[tuple[int, int]]] = None, set(), []
+        self.looked_up = LookedUp(applied=None, keys=set(), sizes=[])
         with _translating("opening the state machine", path), ExitStack() as on_failure:
             # SQLite gives its other files the mode of this file. Closing any descriptor of the file
             # would drop SQLite's locks, so this descriptor stays open.
             self._descriptor = self._files.open(path, create=True)
             on_failure.callback(self._files.close, self._descriptor)
             self._writer = writer = on_failure.enter_context(closing(connect(path, WRITER_CACHE_KIB)))
-            if not writer.execute("SELECT count(*) FROM sqlite_master").get:
+            has_tables = writer.execute("SELECT count(*) FROM sqlite_master").get
+            if not has_tables:
                 create_tables(writer)
                 write_meta(writer, Meta(format=new_format()))
                 writer.execute("COMMIT")
@@ -162,7 +181,7 @@ class Database:
             # use.
             writer.pragma("wal_autocheckpoint", 0)
             writer.pragma("journal_size_limit", 0)
-            _busy, frames, _moved = writer.execute("PRAGMA wal_checkpoint(NOOP)").get
+            _busy, frames, _moved = writer.execute("PRAGMA wal_checkpoint(NOOP)").get  # only counts the frames
             self._tag = tag_for_commits(writer, self._files, has_frames=frames > 0)
             self._page_bytes: int = writer.pragma("page_size")
             self._checkpointed_bytes = 0
@@ -229,6 +248,8 @@ class Database:
         prevents the checkpoint.
 
         Args:
+            remembered: The new results of commands with idempotency keys.
+            window: The `window_from` and `window_to` of `Meta` after the entry `applied`.
             vacuum_pages: By at most how many free pages the file shrinks. SQLite fills each of them
                 with a page from the end of the file, and that page passes through the write-ahead log.
             is_urgent: While this returns false, a large transaction is passed to the disk gradually.
@@ -239,7 +260,8 @@ class Database:
         with _translating("writing the state machine", self.path):
             writer = self._writer
             old = self.meta
-            # Beside held frames the file cannot shrink, and SQLite would move pages after their check.
+            # Move no pages while frames are held. The file could not shrink anyway, and SQLite would
+            # move them during the commit, which comes after the check of the held frames below.
             writer.autovacuum_pages(lambda *_: 0 if self.wal.held.size else vacuum_pages)
             writer.execute("BEGIN IMMEDIATE")
             added_keys, added_bytes = write_items(writer, changes)
@@ -291,9 +313,11 @@ class Database:
         return False
 
     def _checkpoint(self, mode: str) -> bool:
+        """Run a checkpoint that waits for no view, and return whether it has moved every frame."""
         if self.meta.format != UNCHECKED_FORMAT:
             require_checksums(self._writer, self.path)
-        with self._reader.lock:  # a read that began before the commit would prevent the checkpoint
+        # Taking the lock waits for a read of a key that began before the commit, and would prevent the checkpoint.
+        with self._reader.lock:
             self._writer.set_busy_timeout(0)
         _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
@@ -374,14 +398,14 @@ class Database:
         """Return whether each key has its revision. After an error the answer is False, and `get` raises that error.
 
         Args:
-            wanted: Keys and revisions in turn.
+            wanted: A flat list: the first key, its revision, the second key, its revision, and so on.
         """
         step = 2 * _COMPARED_PER_STATEMENT
         with suppress(*ERRORS, OSError, RaftError), self._reader.lock:
             connection = self._reader.connection()
             for start in range(0, len(wanted), step):
                 part = wanted[start : start + step]
-                padding = [None] * (step - len(part))
+                padding = [None] * (step - len(part))  # the statement has a fixed length, and NULL matches nothing
                 matches = connection.execute(_COUNT_MATCHES, [*part, *padding]).get
                 if 2 * matches != len(part):
                     return False
@@ -397,7 +421,8 @@ class Database:
         """
         for query in _SELECT_NEIGHBOURS:
             if row := self._reader.connection().execute(query, (key,)).get:
-                checked_item(row[0], row[1], row[2], row[3], self.path)
+                neighbour, value, revision, crc = row
+                checked_item(neighbour, value, revision, crc, self.path)  # raises if the row is altered
 
     def file_size(self) -> int:
         """Return the size of the file without its write-ahead log, or 0 if the database is closed.
@@ -449,7 +474,8 @@ class Database:
 class Reader:
     """Reads the newest state of a database for one caller at a time. The caller must hold `lock`.
 
-    Both connections are opened at once, because opening a file through `VerifyingVfs` holds the GIL.
+    A reader has a plain connection, and a slower one that verifies held frames. The second one is opened
+    in advance, because opening a file through `VerifyingVfs` holds the GIL.
 
     Raises:
         Damaged, apsw.Error, OSError: The database cannot be opened.
@@ -461,6 +487,7 @@ class Reader:
         with SPARES.lent(), ExitStack() as on_failure:
             self._plain = on_failure.enter_context(closing(connect(database.path, cache_kib)))
             self._verifying = on_failure.enter_context(closing(connect(database.path, cache_kib, database.vfs.name)))
+            # The first read makes each connection open the write-ahead log and its index.
             read_meta(self._plain, database.path)
             read_meta(self._verifying, database.path)
             on_failure.pop_all()
@@ -500,7 +527,7 @@ class Reader:
 
 
 class Pinned:
-    """A read transaction on a connection of its own. Any thread may close it.
+    """A view of the database: a read transaction on a connection of its own. Any thread may close it.
 
     Args:
         uri: A URI with options, which SQLite opens instead of `path`.
@@ -548,8 +575,10 @@ class Pinned:
             if self.meta.format != UNCHECKED_FORMAT:
                 add_checksums(copy)
             with copy.backup("main", self.connection, "main") as backup:
-                while not (backup.step(_PAGES_PER_STEP) or self._why_closed):
-                    pass
+                while True:
+                    is_done = backup.step(_PAGES_PER_STEP)
+                    if is_done or self._why_closed:
+                        break
             self._verify_frames()
 
     def check_structure(self) -> None:
@@ -564,13 +593,14 @@ class Pinned:
         checks = ["quick_check(1)", "integrity_check(remembered)"] if has_checksums else ["integrity_check(1)"]
         pacer = Pacer()
 
-        def is_closed() -> bool:
+        def pause_or_abort() -> bool:
+            """Pause for clients. SQLite aborts its check if the result is true."""
             pacer.pause()
             return bool(self._why_closed)
 
         for check in checks:
             with self._reading("checking the state machine"):
-                self.connection.set_progress_handler(is_closed, _STEPS_PER_PAUSE)
+                self.connection.set_progress_handler(pause_or_abort, _STEPS_PER_PAUSE)
                 finding = str(self.connection.execute(f"PRAGMA {check}").fetchall()[0][0])
                 self.connection.set_progress_handler(None)
             if finding != "ok":
@@ -578,7 +608,9 @@ class Pinned:
 
     def _raise_finding(self, finding: str) -> NoReturn:
         """Raise the error for a finding of SQLite's check."""
-        # The check reports a page that it cannot read as a finding, and not always with the error.
+        # The check also reports a page that it could not read as a finding. The text may then contain
+        # SQLite's error code. If it does not, only the thread's `errno` shows that the disk has failed,
+        # and `is_failed_read` looks at that for any `CorruptError`.
         code = re.search(r"error code=(\d+)", finding)
         if code or is_failed_read(apsw.CorruptError()):
             error = apsw.exception_for(int(code[1]) if code else apsw.SQLITE_IOERR_READ)
@@ -603,7 +635,7 @@ class Pinned:
         expected = self.meta.window_from
         with self._reading("reading the state machine"):
             cursor: Iterator[Any] = self.connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
-        batches = iter(lambda: list(islice(cursor, BLOCK_ROWS_MAX)), [])
+        batches = iter(lambda: list(islice(cursor, BLOCK_ROWS_MAX)), [])  # ends at the first empty batch
         for row in chain.from_iterable(self._steps(batches)):
             numbered = checked_remembered(row, self._path)
             if numbered.number != expected:
@@ -622,6 +654,7 @@ class Pinned:
             self.connection.close(force=True)
 
     def _steps(self, steps: Iterator[T]) -> Iterator[T]:
+        """Yield the items of `steps`. The lock is held only while an item is read, so `close` can come in between."""
         while True:
             with self._reading("reading the state machine"):
                 step = next(steps, None)

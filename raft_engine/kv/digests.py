@@ -11,8 +11,8 @@ all keys for each old mark, before it reached the mark that a caller waits for. 
 for a request, possibly with its digest half computed. After a while the mark is dropped, and a
 later request is told that it was dropped.
 
-A node that is about to be wiped is rarely asked for its digest. So that mark can be postponed: it waits
-for a request like an older mark, but is then computed instead of dropped.
+A node that is about to be wiped is rarely asked for its digest, so it can *postpone* the next mark. Even
+as the newest mark, that one is computed only after a request, or after `UNASKED_S` without one.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ oldest request is dropped, and its mark counts as not requested.
 class Digest:
     """The digest of the state after `log_id`. `value` is set when the computation is finished.
 
-    Hold the lock when you call any method except `work`.
+    Hold the lock of `Digests` when you call any method except `work`.
     """
 
     def __init__(self, view: View, findings: int, view_s: float) -> None:
@@ -67,7 +67,8 @@ class Digest:
         self.is_postponed = False
         self.since = time.monotonic()
         self._steps: Generator[None, None, str] | None = digest_steps(view)
-        self._found: str | Exception | None = None
+        self._outcome: str | Exception | None = None
+        """The result of `work`, which runs without the lock. `settle` passes it on to `value`."""
 
     def work(self, go_on: Callable[[], bool]) -> None:
         """Compute the digest, or a part of it, while `go_on` returns true."""
@@ -78,25 +79,25 @@ class Digest:
             while go_on():
                 next(steps)
         except StopIteration as end:
-            self._found = end.value
+            self._outcome = end.value
         except Exception as error:  # noqa: BLE001 (reported to the caller)
-            self._found = error
+            self._outcome = error
         self.took_s += time.monotonic() - begun
 
     @property
     def error(self) -> Exception | None:
         """Why the state could not be read, or None."""
-        return self._found if isinstance(self._found, Exception) else None
+        return self._outcome if isinstance(self._outcome, Exception) else None
 
     def settle(self) -> None:
         """Set the result if the computation is finished, and release the view if it is no longer
         needed.
         """
-        if self._found is not None and not self.is_over and self.value.set_running_or_notify_cancel():
-            if isinstance(self._found, Exception):
-                self.value.set_exception(self._found)
+        if self._outcome is not None and not self.is_over and self.value.set_running_or_notify_cancel():
+            if isinstance(self._outcome, Exception):
+                self.value.set_exception(self._outcome)
             else:
-                self.value.set_result(self._found)
+                self.value.set_result(self._outcome)
         if self.value.done():
             self._steps = None
 
@@ -122,8 +123,11 @@ class Digests:
         self._asked: list[Digest] = []
         """Unfinished digests in the order of their requests."""
         self._awaited: dict[LogIndex, None] = {}
+        """The indexes that were requested before their marks were applied, as an ordered set."""
         self._present: Digest | None = None
+        """The latest digest that `of_now` has begun."""
         self._working: Digest | None = None
+        """The digest that the thread is computing."""
         self._thread: Thread | None = None
         """The thread, which runs while there is a digest to compute or to drop."""
         self._is_closed = False
@@ -160,7 +164,8 @@ class Digests:
                 newest.value.set_result(value)
                 newest.settle()
             while len(self._marks) > MARKS_MAX:
-                self._give_up(self._marks.pop(next(iter(self._marks))))
+                oldest = next(iter(self._marks))
+                self._give_up(self._marks.pop(oldest))
             if newest.log_id.index in self._awaited:
                 del self._awaited[newest.log_id.index]
                 self._ask(newest)
@@ -194,8 +199,9 @@ class Digests:
         """
         with self._changed:
             present = self._present
-            if present is None or present.is_over or (present.log_id != last_applied and not present.is_waiting):
-                present = self._present = Digest(take_view(), self._damage.count, view_s)
+            if present is None or not _can_be_shared(present, last_applied):
+                present = Digest(take_view(), self._damage.count, view_s)
+                self._present = present
             self._ask(present)
             return present
 
@@ -209,7 +215,7 @@ class Digests:
 
     def _give_up(self, digest: Digest) -> None:
         digest.give_up()
-        if digest is not self._working:
+        if digest is not self._working:  # the thread releases the view that it is reading
             digest.settle()
 
     def _wake(self) -> None:
@@ -237,17 +243,21 @@ class Digests:
     def _newest(self) -> Digest | None:
         return next(reversed(self._marks.values()), None)
 
-    def _forget(self) -> float | None:
+    def _drop_unasked(self) -> float | None:
         """Drop the marks that were not requested in time. Return the delay until the next mark must
         be dropped or computed, or None if no mark is waiting.
         """
         now = time.monotonic()
         unasked = [digest for digest in self._marks.values() if not (digest.is_asked or digest.is_over)]
-        late = [digest for digest in unasked if digest.since + self._unasked_s <= now and digest is not self._newest()]
-        for digest in late:
-            del self._marks[digest.log_id.index]
-            self._give_up(digest)
-        return min((digest.since + self._unasked_s - now for digest in unasked if digest not in late), default=None)
+        waits_s = []
+        for digest in unasked:
+            left_s = digest.since + self._unasked_s - now
+            if left_s <= 0 and digest is not self._newest():
+                del self._marks[digest.log_id.index]
+                self._give_up(digest)
+            else:
+                waits_s.append(left_s)
+        return min(waits_s, default=None)
 
     # --- the thread -------------------------------------------------------------------------------
 
@@ -264,15 +274,20 @@ class Digests:
                 self._working.settle()
                 self._working = None
             while (digest := self._first()) is None:
-                forget_in_s = self._forget()
-                if forget_in_s is None:
+                wait_s = self._drop_unasked()
+                if wait_s is None:
                     self._thread = None
                     return None
-                self._changed.wait(forget_in_s)
+                self._changed.wait(wait_s)
             digest.is_waiting = False
             self._working = digest
             return digest
 
     def _go_on(self) -> bool:
+        """Return whether the digest that is being computed is still the most urgent one."""
         with self._changed:
             return self._first() is self._working
+
+
+def _can_be_shared(digest: Digest, last_applied: LogId) -> bool:
+    return not digest.is_over and (digest.log_id == last_applied or digest.is_waiting)

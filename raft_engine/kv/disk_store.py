@@ -16,9 +16,10 @@ are durable in the log are applied, so nothing is lost.
 Reads search the layers, newest first, then the cache, then the database. A layer is removed from
 the list after its commit, so a read finds each change either in a layer or in the database.
 
-A snapshot or digest ends the current layer; the thread opens a view of the database right after
-committing that layer, and then continues. A point (a checkpoint snapshot) syncs the database right
-after a commit, also in that thread. `state_files.py` describes the directory.
+A snapshot or a digest reads a *view*, which is the state at one entry. Taking a view ends (*freezes*) the
+current layer. The thread opens the view right after it has committed that layer, and then continues. A
+*point* (a snapshot without data) makes the thread sync the database at that moment instead. A *mark* is
+an entry at which every node computes a digest (`digests.py`). `state_files.py` describes the directory.
 """
 
 from __future__ import annotations
@@ -43,11 +44,11 @@ from raft_engine.kv.database import Closed, Database, Pinned
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
-from raft_engine.kv.layer_writer import WRITE_AFTER_S, LayerWriter, changes_that_fit
+from raft_engine.kv.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
 from raft_engine.kv.listing import Span, changes_from, counts_after, open_span
 from raft_engine.kv.open_views import OpenViews
 from raft_engine.kv.plain_puts import update_items
-from raft_engine.kv.read_cache import ABSENT, ITEM_BYTES, Absent
+from raft_engine.kv.read_cache import ITEM_BYTES, NOT_CACHED, NotCached
 from raft_engine.kv.reserved_file import ReservedFile
 from raft_engine.kv.salvage import salvage
 from raft_engine.kv.state_files import BUILDING_NAME, StateFiles, numbered_files
@@ -128,7 +129,8 @@ class DiskStore(KeyValueStore, SendsFile):
         self._checked: tuple[LogId, str] | None = None
         """The last entry of the file that was checked last, and its digest if that is known."""
         self._quick_reads = 0
-        self._blocks = threading.local()
+        """The number of reads from the database since one of them last had to wait for the disk."""
+        self._per_thread = threading.local()
         self._delay_s = 0.0
         """How long the writing thread will need for the last applied batch."""
         self.changes_max = changes_that_fit(self._state_files.free_bytes())
@@ -171,13 +173,13 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
         writer = self._writer
-        may_take_long = self.is_slow
+        runs_in_thread = self.is_slow  # `may_take_long` has had the engine move this call off the event loop
         if writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES):
             writer.wait_for_room(self._delay_s)
-            may_take_long = True
+            runs_in_thread = True
         layer = writer.now.layers[0]
         before = layer.size_bytes
-        if may_take_long:  # the call runs in a thread, where a read that hangs would go unnoticed
+        if runs_in_thread:  # a read that hangs there would go unnoticed without `DiskCall`
             with DiskCall(self._directory):
                 results = KeyValueStore.apply(self, entries)
         else:
@@ -189,7 +191,11 @@ class DiskStore(KeyValueStore, SendsFile):
         return results
 
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
-        """End the layer within a batch if necessary, because one batch may delete any number of keys."""
+        """Apply an entry that is not made of plain puts.
+
+        At a mark, the file is reserved if that was requested, which also computes the mark's digest. A
+        full layer is frozen even within a batch, because one batch may delete any number of keys.
+        """
         if self._reserved_file.is_wanted and entry.kind == EntryKind.BLANK and entry.data == MARK_DATA:
             self._reserved_file.keep(self._hold_file_at(entry.log_id))
             return None
@@ -208,8 +214,8 @@ class DiskStore(KeyValueStore, SendsFile):
     def yield_to_writers(self, within_s: float, *, are_active: bool) -> None:
         """Wait until the applied entries are in the database, if clients write or the layers are nearly full.
 
-        A deletion takes little room in a layer, but as long to write as a put. So a layer full of
-        deletions would keep the writing thread busy for seconds.
+        This paces the deletion of many keys. A deletion takes little room in a layer, but as long to write
+        as a put. So a layer full of deletions would keep the writing thread busy for seconds.
         """
         self._writer.catch_up(within_s, only_if_nearly_full=not are_active)
 
@@ -228,7 +234,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def _replace_by(self, path: Path) -> None:
         """Continue with a complete and durable database, even if damage has stopped the writing thread."""
         with self._state_files.replacing:
-            with suppress(Damaged):
+            with suppress(Damaged):  # new data repairs damage, but any other failure is raised
                 self._writer.check_sound()
             replacement = self._state_files.put_in_place(path)
             with self._gate:
@@ -289,13 +295,13 @@ class DiskStore(KeyValueStore, SendsFile):
         for_digest = self._add_view(last_applied, checks_structure=True)
         view = self._view(last_applied)
         held = HeldDatabase(
-            self._writer.now.database,
-            view,
-            is_in_file,
-            self._state_files.files,
-            for_digest,
-            self._digests.mark,
-            self.digest_view,
+            database=self._writer.now.database,
+            view=view,
+            is_in_file=is_in_file,
+            files=self._state_files.files,
+            for_digest=for_digest,
+            mark=self._digests.mark,
+            check=self.digest_view,
         )
         self._views.add_held_file(held)
         return held
@@ -321,14 +327,18 @@ class DiskStore(KeyValueStore, SendsFile):
         self._checked = last_log_id, ""
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
+        """Install a received file, and add a mark for its state, so that it can be compared with the sender's."""
         self._replace_by(path)
         if self._checked is None:
             return
         checked_at, digest = self._checked
-        if checked_at == last_log_id:
-            with self._gate:
-                view = DiskView(last_log_id, self.known_damage) if digest else self._view(last_log_id)
-                self._digests.mark(view, digest)
+        if checked_at != last_log_id:
+            return
+        with self._gate:
+            if digest:  # the check has computed it, so this view is never opened
+                self._digests.mark(DiskView(last_log_id, self.known_damage), digest)
+            else:
+                self._digests.mark(self._view(last_log_id))
 
     # --- scrubbing --------------------------------------------------------------------------------
 
@@ -390,31 +400,36 @@ class DiskStore(KeyValueStore, SendsFile):
         while True:
             now = self._writer.now
             for layer in now.layers:
-                item = layer.items.get(key, ABSENT)
-                if not isinstance(item, Absent):
+                item = layer.items.get(key, NOT_CACHED)
+                if not isinstance(item, NotCached):
                     return item
-            found = now.read.get(key)
-            if not isinstance(found, Absent):
-                return found
+            cached = now.cache.get(key)
+            if not isinstance(cached, NotCached):
+                return cached
             begun = time.monotonic()
             try:
-                found = now.database.get(key)
+                stored = now.database.get(key)
             except Closed:
                 self._check_replaced(now.database)
             except RaftError as error:
                 self.known_damage.record_error(error)
                 raise
             else:
-                now.read.keep(key, found)
+                now.cache.keep(key, stored)
                 has_waited = time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk()
                 if has_waited or self.is_slow:
                     self._note_reads(1, has_waited=has_waited)
-                return found
+                return stored
 
     def _note_reads(self, count: int, *, has_waited: bool) -> None:
         """Update `is_slow` after reads from the database."""
-        self._quick_reads = 0 if has_waited else self._quick_reads + count
-        self.is_slow = has_waited or (self.is_slow and self._quick_reads < QUICK_READS)
+        if has_waited:
+            self._quick_reads = 0
+            self.is_slow = True
+            return
+        self._quick_reads += count
+        if self._quick_reads >= QUICK_READS:
+            self.is_slow = False
 
     def set_stalled(self, is_stalled: bool) -> None:
         """Keep reads off the event loop while the node's disk is stalled, before the first of them hangs."""
@@ -423,7 +438,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def is_cached(self, key: bytes) -> bool:
         now = self._writer.now
-        return now.read.get(key) is not ABSENT or any(key in layer.items for layer in now.layers)
+        return now.cache.get(key) is not NOT_CACHED or any(key in layer.items for layer in now.layers)
 
     def _has_waited_for_disk(self) -> bool:
         """Return whether this thread has read from a disk since the last call.
@@ -431,8 +446,9 @@ class DiskStore(KeyValueStore, SendsFile):
         A slow read may instead have waited for the GIL or for other reads. In that case, more
         threads would make the delay worse.
         """
-        before = getattr(self._blocks, "read", 0)
-        blocks = self._blocks.read = blocks_read()
+        before: int = getattr(self._per_thread, "blocks_read", 0)
+        blocks = blocks_read()
+        self._per_thread.blocks_read = blocks
         return blocks > before
 
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
@@ -449,19 +465,18 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._read_span(prefix, after, Span.count)
 
     def _read_span(self, prefix: bytes, after: bytes, read: Callable[[Span], T]) -> T:
+        """Call `read` with the stored keys that begin with `prefix` and follow `after`, and their waiting changes."""
         start = max(prefix, after + b"\0")
         while True:
             self._writer.check_open()
             # Read this value first, so that the layers contain at least these entries.
             applied = self.last_applied
             now = self._writer.now
-            # The newest layer may be changed concurrently. Copying it is atomic, as its keys are
-            # plain bytes.
-            changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], start, prefix)
+            changes = _waiting_changes(now, start, prefix)
             try:
                 with self.known_damage.recording(), open_span(now.database, start, prefix, changes) as (written, span):
-                    # Otherwise, a layer was written meanwhile, and this read saw only a part of
-                    # that layer.
+                    # If the database is ahead, a layer was written meanwhile, of which `changes` may
+                    # have only an older part. The loop then starts over.
                     if written <= applied:
                         return read(span)
             except Closed:
@@ -483,12 +498,12 @@ class DiskStore(KeyValueStore, SendsFile):
         problems.
         """
         while True:
-            applied = self.last_applied  # read first, as in `scan`
+            applied = self.last_applied  # read first, as in `_read_span`
             now = self._writer.now
             waiting = sum(len(layer.items) for layer in now.layers)
             if waiting > COUNTED_ITEMS_MAX or waiting == 0 or self._writer.is_closed:
                 return now.database.meta.key_count, now.database.meta.data_bytes
-            changes = changes_from([now.layers[0].items.copy(), *(layer.items for layer in now.layers[1:])], b"", b"")
+            changes = _waiting_changes(now, start=b"", prefix=b"")
             try:
                 written, key_count, data_bytes = counts_after(now.database, changes)
             except Closed:
@@ -523,15 +538,16 @@ class DiskStore(KeyValueStore, SendsFile):
         return self.get(key)
 
     def _in_doubt(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
-        """Let SQLite compare the revisions of the keys that have no waiting change.
+        """Return the operations whose conditions still have to be checked one by one.
 
-        The comparison reads no values, and so verifies pages but not rows. It can only confirm that
-        all of these conditions hold. After any other outcome, every condition is checked by `get`.
+        One query compares the revisions of all keys that have no waiting change. It reads no values, so
+        it relies on page checksums. If it confirms all of them, these operations are left out. Otherwise
+        all operations are returned, and `get` finds the condition that fails, or the damage.
         """
         now = self._writer.now
         keys = {operation.key for operation in operations}
         waiting = {key for layer in now.layers for key in layer.items.keys() & keys}
-        stored: list[Field] = []
+        stored: list[Field] = []  # keys and their expected revisions, in turn
         others = []
         for operation in operations:
             if operation.condition is None:
@@ -552,14 +568,16 @@ class DiskStore(KeyValueStore, SendsFile):
         layer.size_bytes += update_items(layer.items, changes)
 
     def _recall(self, key: bytes) -> Remembered | None:
-        found = next((layer.remembered[key] for layer in self._writer.now.layers if key in layer.remembered), None)
-        if found is None:
+        numbered = next((layer.remembered[key] for layer in self._writer.now.layers if key in layer.remembered), None)
+        if numbered is None:
             try:
-                found = self._writer.now.database.recall(key)
+                numbered = self._writer.now.database.recall(key)
             except RaftError as error:
                 self.known_damage.record_error(error)
                 raise
-        return found.known if found is not None and found.number >= self.window_from else None
+        if numbered is None or numbered.number < self.window_from:  # an expired result may not be deleted yet
+            return None
+        return numbered.known
 
     def _remember(self, known: Remembered) -> None:
         layer = self._writer.now.layers[0]
@@ -604,6 +622,13 @@ class DiskStore(KeyValueStore, SendsFile):
         self._views.add(view)
         self._writer.now.layers[0].views.append(weakref.ref(view))
         return view
+
+
+def _waiting_changes(now: Contents, start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
+    """Return the changes in the layers to the keys from `start` on that begin with `prefix`."""
+    newest, *frozen = now.layers
+    # The newest layer may be changed concurrently. Copying it is atomic, as its keys are plain bytes.
+    return changes_from([newest.items.copy(), *(layer.items for layer in frozen)], start, prefix)
 
 
 def build_first(directory: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> int:

@@ -99,5 +99,11 @@ def open_view(reference: weakref.ref[DiskView], database: Database) -> None:
 
 
 def _release(pinned: Future[Pinned]) -> None:
+    """Keep a view from being opened or, if it is too late for that, close it as soon as it is open."""
     if not pinned.cancel():
-        pinned.add_done_callback(lambda done: None if done.exception() else done.result().close())
+        pinned.add_done_callback(_close_if_opened)
+
+
+def _close_if_opened(pinned: Future[Pinned]) -> None:
+    if pinned.exception() is None:
+        pinned.result().close()

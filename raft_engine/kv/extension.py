@@ -18,6 +18,7 @@ import apsw
 from raft_engine.kv.blocks import BLOCK_BYTES, BLOCK_ROWS_MAX, Block
 
 _END: Final = struct.Struct("<II")
+"""The extension returns the block, then its last key, and then these: that key's length and the number of rows."""
 
 
 @cache
@@ -50,16 +51,16 @@ def read_block(connection: apsw.Connection, start: bytes, end: bytes | None) -> 
     if library_path() is None:
         return None
     try:
-        found = connection.execute("SELECT raft_engine_block(?, ?, ?, ?)", (start, end, BLOCK_BYTES, BLOCK_ROWS_MAX)).get
+        reply = connection.execute("SELECT raft_engine_block(?, ?, ?, ?)", (start, end, BLOCK_BYTES, BLOCK_ROWS_MAX)).get
     except apsw.SQLError as error:
         if "no such function" in str(error):
             return None
         raise
-    if found is None:
+    if reply is None:
         return None
-    if not found:
+    if reply == b"":
         return Block(b"", 0, start)
-    key_end = len(found) - _END.size
-    key_bytes, row_count = _END.unpack_from(found, key_end)
+    key_end = len(reply) - _END.size
+    key_bytes, row_count = _END.unpack_from(reply, key_end)
     key_start = key_end - key_bytes
-    return Block(data=found[:key_start], row_count=row_count, last_key=found[key_start:key_end])
+    return Block(data=reply[:key_start], row_count=row_count, last_key=reply[key_start:key_end])

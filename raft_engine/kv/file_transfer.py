@@ -50,7 +50,7 @@ LARGE_FILE_BYTES: Final = 256 * 1024 * 1024
 """A smaller file is sent long before a check could end, so the check would only slow the transfer down."""
 CHECKED_FROM_BYTES: Final = 8 * 1024 * 1024
 """The sender begins its check after this many bytes, so a receiver that lacks space causes no check."""
-_WORTH_WAITING: Final = 0.5
+_WORTH_WAITING_SHARE: Final = 0.5
 _WAIT_S: Final = 0.05
 _PAGE_SIZE_AT: Final = slice(16, 18)
 _PAGE_BYTES_MIN: Final = 512
@@ -60,6 +60,9 @@ _COUNT_INTACT: Final = """
     WITH RECURSIVE pages(at) AS (SELECT 0 WHERE ?3 UNION ALL SELECT at + ?2 FROM pages WHERE at + ?2 < ?3)
     SELECT count(*) FROM pages
     WHERE at = ?4 OR (verify_checksum(substr(?1, at + 1, ?2)) AND substr(?1, at + ?2 - 7, 8) != zeroblob(8))"""
+"""Counts the intact pages in some bytes. The parameters are the bytes, the size of a page, the size of all whole
+pages, and the offset of the lock page. A checksum of zeros is valid for a page of zeros, so it does not count.
+"""
 _SCHEMA: Final = (
     "SELECT CAST(type || name || tbl_name || coalesce(sql, '') AS BLOB) FROM sqlite_master "
     "WHERE name NOT GLOB 'sqlite_stat[14]' ORDER BY name"
@@ -75,8 +78,9 @@ class HeldDatabase:
     the object.
 
     Attributes:
-        is_in_file: Whether the checkpoint before `view` was complete, once that is known.
-        for_digest: A second view of the same state.
+        view: Keeps the file unchanged while it is sent.
+        is_in_file: Whether the checkpoint before `view` was complete, so that the file has the whole state.
+        for_digest: A second view of the same state, through which the sender verifies it.
         mark: Begins to compute the digest of a view.
         check: Begins a check of the whole database.
     """
@@ -91,13 +95,15 @@ class HeldDatabase:
 
     def __post_init__(self) -> None:
         self._digest: Digest | None = None
-        self._is_waiting = False
+        self._waits_for_check = False
         self._lock = threading.RLock()
         self._size = 0
         self._copy: int | None = None
+        """The descriptor of an unnamed copy, which is sent in place of the database file."""
         self._copying: threading.Thread | None = None
 
     def size(self) -> int:
+        """Wait until the file can be read, and return its size. If the file lacks commits, a copy is made first."""
         with on_error(self.close):
             pinned = self.view.pinned
             if self.is_in_file.result():
@@ -128,8 +134,8 @@ class HeldDatabase:
 
     def read(self, offset: int, count: int) -> bytes:
         reaches_end = offset + count >= self._size
-        if reaches_end and not self._may_end() and offset + 1 < self._size:
-            count = 1  # the receiver still sees progress
+        if reaches_end and not self._wait_for_check() and offset + 1 < self._size:
+            count = 1  # hold the end back until the check is done, but let the receiver see progress
         with self._lock:
             check_begins_at = CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size
             if offset + count >= check_begins_at:
@@ -144,19 +150,20 @@ class HeldDatabase:
                 raise StorageError(f"the database cannot be read: {error.strerror}", path=str(self.database.path)) from error
             return data
 
-    def _may_end(self) -> bool:
-        """Return whether to send the end of the file.
+    def _wait_for_check(self) -> bool:
+        """Wait a moment for the sender's check, or give it up. Return whether the end of the file may be sent.
 
         A check that is half done, and is not slowed down much by clients, ends sooner than the receiver's
-        check would. So it is worth waiting for. Any other check is left to the receiver.
+        check would. So it is worth waiting for. Any other check is left to the receiver: the sender then
+        completes only the digest, and skips the check of the structure.
         """
         digest = self._digest
         view = self.for_digest
         if digest is not None and digest.is_over:
             return True
-        if view.checks_structure and view.share_read >= _WORTH_WAITING and DEMAND.factor < 1:
-            self._is_waiting = True
-        if digest is not None and self._is_waiting:
+        if view.checks_structure and view.share_read >= _WORTH_WAITING_SHARE and DEMAND.factor < 1:
+            self._waits_for_check = True
+        if digest is not None and self._waits_for_check:
             return digest.value in wait([digest.value], _WAIT_S).done
         view.checks_structure = False
         return True
@@ -222,7 +229,7 @@ class HeldDatabase:
                     if self.view.is_open:
                         self._size = files.size(descriptor)
                         self._copy = descriptor
-                        descriptor = -1
+                        descriptor = -1  # `close` owns it from here on
                         self.view.close()
                         self.begin_digest()
             finally:
@@ -238,7 +245,9 @@ class ArrivingPages:
         self._page_bytes = 0
         self._verified_bytes = 0
         self._rest = b""
+        """The beginning of a page whose end has not arrived yet."""
         self._is_doubtful = True
+        """Whether any page so far has failed its check, or could not be checked."""
 
     @property
     def are_intact(self) -> bool:
@@ -269,7 +278,7 @@ class ArrivingPages:
 
 
 @contextmanager
-def _expected(path: Path, last_log_id: LogId, cluster_id: str) -> Iterator[Pinned]:
+def _checked_view(path: Path, last_log_id: LogId, cluster_id: str) -> Iterator[Pinned]:
     """Yield a view of a file that nothing else has open, if the file has the right tables, entry and cluster."""
     with closing(Pinned(path, uri_of(path, "mode=ro&immutable=1"))) as pinned:
         if _schema(pinned.connection) != _expected_schema(pinned.meta.format):
@@ -285,7 +294,7 @@ def _expected(path: Path, last_log_id: LogId, cluster_id: str) -> Iterator[Pinne
 
 def check_identity(path: Path, last_log_id: LogId, cluster_id: str) -> None:
     """Do the checks of `check_database` that need no complete read."""
-    with _expected(path, last_log_id, cluster_id):
+    with _checked_view(path, last_log_id, cluster_id):
         pass
 
 
@@ -300,7 +309,7 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
         NewerFormat: A later version wrote the data.
         StorageFailed: The disk failed.
     """
-    with _expected(path, last_log_id, cluster_id) as pinned:
+    with _checked_view(path, last_log_id, cluster_id) as pinned:
         pinned.check_structure()
         steps = digest_steps(pinned)
         try:
@@ -312,6 +321,7 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
 
 
 def _schema(connection: apsw.Connection) -> list[str]:
+    """Return the definitions of the tables and indexes without any white space, for a comparison."""
     return ["".join(str(row).replace("\\n", "").split()) for row in connection.execute(_SCHEMA)]
 
 

@@ -43,7 +43,7 @@ class OverlappedHash:
 
     def update(self, block: bytes) -> None:
         self._size_bytes += len(block)
-        if self._size_bytes > THREAD_FROM_BYTES and not DEMAND.factor:
+        if self._size_bytes > THREAD_FROM_BYTES and not DEMAND.factor:  # the factor is 0 while no client is served
             self._wait(WAITING_BLOCKS_MAX - 1)
             with suppress(RuntimeError):  # no thread can be started
                 self._waiting.append(self._thread.submit(self._hash.update, block))
@@ -59,5 +59,6 @@ class OverlappedHash:
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     def _wait(self, blocks_left: int) -> None:
+        """Wait until at most this many blocks are left for the second thread."""
         while len(self._waiting) > blocks_left:
             self._waiting.popleft().result()

@@ -1,9 +1,10 @@
 """The thread that writes the layers of the key-value store on disk into its database.
 
 A layer is a dictionary of changes that are not in the database yet (`disk_store.py` has the
-reasons). The thread writes each layer in one transaction, together with its last log id. A layer is
-written every 2 s, or after 6 MiB. An idle store commits an empty layer every second, so that the work
-that follows each commit still runs.
+reasons). Only the newest layer is changed. *Freezing* it fixes its last log id, and begins a new layer.
+The thread writes each frozen layer in one transaction, together with that log id. A layer is written
+every 2 s, or after 6 MiB. An idle store commits an empty layer every second, so that the work that
+follows each commit still runs.
 
 The size of the waiting layers is limited. When the thread falls behind, each `apply` waits for as
 long as the previous batch takes to write, which slows callers down evenly. If 18 MiB are waiting,
@@ -103,13 +104,13 @@ class Contents(msgspec.Struct, frozen=True):
     """The current layers, database and cache, which are replaced together. `layers` is never empty,
     and has the newest layer first.
 
-    The cache `read` matches exactly this state of the database. A read that runs during a commit
+    The `cache` matches exactly this state of the database. A read that runs during a commit
     stores its result in the cache of the old state.
     """
 
     layers: tuple[Layer, ...]
     database: Database
-    read: ReadCache
+    cache: ReadCache
 
 
 class Store(Protocol):
@@ -163,7 +164,8 @@ class LayerWriter:
         """Wakes the thread, and the callers that wait for the thread."""
         self._on_failure: Callable[[RaftError], None] | None = None
         self._is_urgent = False
-        self._explained_at = time.monotonic()
+        """Whether a caller waits for the newest layer, so that it is written without collecting more changes."""
+        self._not_held_by_others_at = time.monotonic()
         """When a checkpoint last succeeded, or had one of the store's own views in its way."""
         self.is_closed = False
         self.is_idle = False
@@ -175,7 +177,7 @@ class LayerWriter:
     # --- calls that need no lock ------------------------------------------------------------------
 
     def is_beyond(self, size_bytes: int) -> bool:
-        """Return whether waiting layers exceed this size or the maximum number."""
+        """Return whether the layers are too many, or exceed this size. A large store scales it up (`GROWTH_MAX`)."""
         layers = self.now.layers
         return self._frozen_bytes + layers[0].size_bytes > self._growth * size_bytes or len(layers) > WAITING_LAYERS_MAX
 
@@ -264,7 +266,10 @@ class LayerWriter:
             self.check_sound()
 
     def catch_up(self, within_s: float, *, only_if_nearly_full: bool) -> None:
-        """Write the applied entries at once, and wait at most `within_s` for them."""
+        """Write the applied entries at once, and wait at most `within_s` for them.
+
+        With `only_if_nearly_full`, do so only if the layers approach the size at which `apply` is slowed down.
+        """
         with self._gate:
             if only_if_nearly_full and not self.is_beyond((LAYER_BYTES + SLOWING_BYTES) // 2):
                 return
@@ -287,7 +292,7 @@ class LayerWriter:
 
     def close_database(self) -> None:
         """Close the database after `stop`, and drop the cache, which must not serve reads any more."""
-        self.now = msgspec.structs.replace(self.now, read=ReadCache())
+        self.now = msgspec.structs.replace(self.now, cache=ReadCache())
         self.now.database.close()
 
     # --- the thread -------------------------------------------------------------------------------
@@ -326,7 +331,7 @@ class LayerWriter:
                     self._wait_idle()
                 else:
                     self._collect()
-                    if len(self.now.layers) == 1:
+                    if len(self.now.layers) == 1:  # otherwise another thread has frozen the layer meanwhile
                         self._is_urgent = False
                         self.freeze(self._store.last_applied)
 
@@ -342,8 +347,9 @@ class LayerWriter:
             self.freeze(self._store.last_applied)
 
     def _collect(self) -> None:
-        """Wait until enough changes are collected. A large store waits longer, as long as many
-        changes arrive.
+        """Wait until the newest layer is due: it is full or urgent, or its time is over.
+
+        A large store waits for up to `_growth` periods, as long as each period fills half a layer.
         """
         begun = time.monotonic()
         layer = self.now.layers[0]
@@ -367,7 +373,7 @@ class LayerWriter:
         if layer.failure is not None:
             raise layer.failure
         begun = time.monotonic()
-        free_pages = database.free_pages
+        free_pages_before = database.free_pages
         if self._state_files.is_parent_in_place():  # the loss of a whole data directory has its own error and advice
             database.check_in_place()
             self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
@@ -385,8 +391,9 @@ class LayerWriter:
                 self._continue_converted(converted)
         if layer.size_bytes > LAYER_BYTES // 2:
             self.write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
-        # While a deletion goes on, the pages that a vacuum would move may be the next to be freed.
-        if vacuum_pages and database.free_pages <= free_pages and not layer.views:
+        # Do not vacuum while a deletion goes on, because the pages that a vacuum would move may be the next to be freed.
+        is_deleting = database.free_pages > free_pages_before
+        if vacuum_pages and not is_deleting and not layer.views:
             self._vacuum(database, applied, layer.window, vacuum_pages)
         self._drop_written(layer, applied, database)
 
@@ -396,11 +403,12 @@ class LayerWriter:
             self.durable = applied
             self._growth = _growth(database.meta.key_count)
             self._frozen_bytes -= layer.size_bytes
-            read = ReadCache() if layer.items else self.now.read
-            self.now = msgspec.structs.replace(self.now, layers=self.now.layers[:-1], read=read)
+            cache = ReadCache() if layer.items else self.now.cache
+            self.now = msgspec.structs.replace(self.now, layers=self.now.layers[:-1], cache=cache)
             self._changed.notify_all()
 
     def _write_and_checkpoint(self, database: Database, layer: Layer, applied: LogId, vacuum_pages: int) -> None:
+        """Write a layer, or retry the checkpoint if it is empty. Then update `held_by_others_s`."""
         begun = time.monotonic()
         has_views = bool(self._views.listed())
         if layer.items or layer.remembered or applied != self.durable:
@@ -410,8 +418,8 @@ class LayerWriter:
         elif database.wal.size() and not has_views:
             database.shrink()
         if has_views or not database.wal.held.size:
-            self._explained_at = time.monotonic()
-        self.held_by_others_s = begun - self._explained_at
+            self._not_held_by_others_at = time.monotonic()
+        self.held_by_others_s = begun - self._not_held_by_others_at
 
     def _must_hurry(self) -> bool:
         """Return whether a pause of the thread would delay a stop or the applying of entries."""
@@ -421,7 +429,9 @@ class LayerWriter:
         """Shrink the file by empty commits of `pages` pages each, unless the next layer or a reader is in the way."""
         until = time.monotonic() + VACUUM_S
         while database.free_pages and not database.wal.held.size and time.monotonic() < until:
-            if self.is_closed or self.is_full(self.now.layers[0]) or len(self.now.layers) > 2:
+            # Two layers are normal here: the newest one, and the one that was just written.
+            is_next_layer_due = self.is_full(self.now.layers[0]) or len(self.now.layers) > 2
+            if self.is_closed or is_next_layer_due:
                 return
             database.write({}, [], applied, window, pages)
 

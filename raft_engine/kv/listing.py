@@ -18,7 +18,7 @@ import msgspec
 
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Block, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
-from raft_engine.kv.database import Database
+from raft_engine.kv.database import Database, LookedUp
 from raft_engine.kv.extension import library_path
 from raft_engine.kv.tables import ROWS_PER_STATEMENT, read_blocks, read_meta, read_rows, size_of
 from raft_engine.kv.views import Item
@@ -75,7 +75,8 @@ class Span(msgspec.Struct, frozen=True):
             return self.rows(limit)
         first_change = min(self.changes, default=self.end)
         parts: list[memoryview] = []
-        count = size = 0
+        count = 0
+        size = 0
         last: bytes | None = None
         for block in read_blocks(self.connection, self.path, self.start, self.end):
             if block.last_key >= first_change or count + block.row_count > limit or size >= PAGE_BYTES:
@@ -84,7 +85,7 @@ class Span(msgspec.Struct, frozen=True):
             count += block.row_count
             size += len(block.data)
             last = block.last_key
-        else:
+        else:  # all stored keys are in this page, so only the changes can need another one
             if not self.changes:
                 last = None
         if not count:
@@ -117,7 +118,9 @@ class Span(msgspec.Struct, frozen=True):
         bounds = (self.start, self.end, limit)
         count, size, joined = self.connection.execute(_JOINED_KEYS, bounds).get
         keys: list[bytes] = joined.split(b"\n") if count and joined else []
-        if count and (len(keys) != count or len(joined) != size + count - 1):  # a key is not a line of text
+        if count and (
+            len(keys) != count or len(joined) != size + count - 1
+        ):  # a key contains a newline, or has not survived as text
             keys = [cast("bytes", key) for (key,) in self.connection.execute(_KEYS, bounds)]
         keys.sort()  # SQLite does not guarantee the order of the joined keys
         return keys
@@ -170,20 +173,17 @@ def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tu
     """
     with database.list_reader.transaction() as connection:
         meta = read_meta(connection, database.path)
-        applied, known, old = database.looked_up
-        if applied != meta.applied or not known <= changes.keys():
-            known = set()
-            old = []
-        old = old + _stored_sizes(connection, list(changes.keys() - known))
-        database.looked_up = meta.applied, set(changes), old
-    keys, size = _growth(changes, old)
+        earlier = database.looked_up
+        if earlier.applied != meta.applied or not earlier.keys <= changes.keys():
+            earlier = LookedUp(applied=None, keys=set(), sizes=[])
+        stored_sizes = earlier.sizes + _stored_sizes(connection, list(changes.keys() - earlier.keys))
+        database.looked_up = LookedUp(meta.applied, set(changes), stored_sizes)
+    keys, size = _growth(changes, stored_sizes)
     return meta.applied, meta.key_count + keys, meta.data_bytes + size
 
 
 def changes_from(layers: Sequence[Mapping[bytes, Item | None]], start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
-    """Return the changes in `layers` (newest first) to the keys from `start` on. The result
-    includes at least the keys that begin with `prefix`.
-    """
+    """Return the changes in `layers` (newest first) to the keys from `start` on that begin with `prefix`."""
     changes: dict[bytes, Item | None] = {}
     for layer in reversed(layers):
         changes.update({key: item for key, item in layer.items() if key >= start and key.startswith(prefix)})

@@ -112,16 +112,18 @@ class MemoryStore(KeyValueStore):
         return self._items.get(key)
 
     def _change(self, changes: Mapping[bytes, Item | None]) -> None:
-        gone = [key for key, item in changes.items() if self._note_change(key, item)]
+        gone = []
+        for key, item in changes.items():
+            self._note_change(key, item)
+            if item is None:
+                gone.append(key)
         # This is atomic. Keys and values are plain bytes, so no other thread runs in between.
         self._items.update(changes)
         for key in gone:
             del self._items[key]
 
-    def _note_change(self, key: bytes, item: Item | None) -> bool:
-        """Keep the old item for open views, and update the sorted keys and the size. Return whether
-        the key is deleted.
-        """
+    def _note_change(self, key: bytes, item: Item | None) -> None:
+        """Keep the old item for open views, and update the sorted keys and the size."""
         old = self._items.get(key)
         if old is None:
             if item is not None:
@@ -135,7 +137,6 @@ class MemoryStore(KeyValueStore):
                 self._data_bytes -= len(key) + len(old[0])
             else:
                 self._data_bytes += len(item[0]) - len(old[0])
-        return item is None
 
     def _recall(self, key: bytes) -> Remembered | None:
         return self._remembered.get(key)

@@ -69,13 +69,13 @@ class OpenViews:
         """
         self._reserved_file.expire()
         held_bytes = database.wal.held.size
-        if not held_bytes:
+        if not held_bytes:  # no view is in the way, but an emptied log may still take up space
             if is_disk_nearly_full and database.wal.size():
                 with database.list_reader.lock:  # a list that holds no frame still prevents the truncation
                     database.shrink()
             return
         free_bytes = self._state_files.free_bytes()
-        if free_bytes < held_bytes + BULK_RESERVE_BYTES:
+        if free_bytes < held_bytes + BULK_RESERVE_BYTES:  # the checkpoint of the held frames may no longer fit
             if held_bytes > HELD_BACK_BYTES_MIN:
                 self._revoke_all(held_bytes, free_bytes)
             with database.list_reader.lock:  # a series of lists, as in a deletion, holds frames too

@@ -2,7 +2,8 @@
 runbooks.
 
 These keys are replicated in blank entries that begin with `MARK`, which an application's state
-machine ignores. Digests cover the application's state.
+machine ignores. `MARK` is unrelated to the marks at which digests are computed (`digests.py`). The digests
+of such a cluster cover the application's state, and not these keys.
 """
 
 from __future__ import annotations
@@ -42,8 +43,9 @@ class OperatorKeys(MemoryStore):
     """The keys of raftctl, and the digests of the application's state.
 
     Args:
-        take_snapshot: Returns the application's current state, to be consumed in another thread,
-            and the last entry that the state includes. Its argument becomes `Digest.parts`.
+        take_snapshot: Returns the last entry that the application's state includes, and the chunks of
+            that state, which another thread consumes. It may put a digest of each attribute into the
+            dictionary that it is given, which becomes `Digest.parts`.
     """
 
     def __init__(

@@ -27,11 +27,11 @@ def encode_plain_put(key: bytes, value: bytes) -> bytes:
 
 
 def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: dict[bytes, Item | None]) -> Command | None:
-    """Add the results of the next entries to `results`, and their puts to `puts`, for as long as
-    the entries have only plain puts.
+    """Collect the next entries, for as long as they consist of plain puts.
 
-    Return the command of the first entry that was not handled, if that entry exists and holds a
-    command.
+    The first of them is `entries[len(results)]`. Their results are added to `results`, and their puts
+    to `puts`. If the entry that ends the series has been decoded, return its command, so that the
+    caller need not decode it again.
     """
     for position in range(len(results), len(entries)):
         entry = entries[position]

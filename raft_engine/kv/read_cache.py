@@ -20,11 +20,11 @@ ITEM_BYTES: Final = 300
 """The memory that an item takes in addition to its key and value."""
 
 
-class Absent:
-    """The cache does not know the key. None means that the key does not exist."""
+class NotCached:
+    """The result of a lookup if the cache does not know the key. It differs from None: a key that does not exist."""
 
 
-ABSENT: Final = Absent()
+NOT_CACHED: Final = NotCached()
 
 
 class ReadCache:
@@ -37,11 +37,11 @@ class ReadCache:
         self._older: dict[bytes, Item | None] = {}
         self._size_bytes = 0
 
-    def get(self, key: bytes) -> Item | Absent | None:
-        item = self._younger.get(key, ABSENT)
-        if item is ABSENT:
-            item = self._older.get(key, ABSENT)
-            if not isinstance(item, Absent):
+    def get(self, key: bytes) -> Item | NotCached | None:
+        item = self._younger.get(key, NOT_CACHED)
+        if item is NOT_CACHED:
+            item = self._older.get(key, NOT_CACHED)
+            if not isinstance(item, NotCached):
                 self.keep(key, item)
         return item
 

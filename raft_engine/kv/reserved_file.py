@@ -1,9 +1,10 @@
-"""Keeps the database file as it was at a mark, for the transfer of a rebuild.
+"""Keeps the database file as it was at a mark, to send it to a node that is being rebuilt.
 
-Before a rebuild, the leader reads all of its data at a mark, to compare it with another voter. If it
-then sent a later state, it would have to verify and hash that state too. So it sends the state at the
-mark, and the later entries from its log. One read then confirms the source, verifies the file, and
-gives the digest that the rebuilt node must have.
+A mark is an entry at which every node computes a digest (`digests.py`). Before a rebuild, the leader
+reads all of its data at a mark, to compare it with another voter. If it then sent a later state, it
+would have to verify and hash that state too. So it sends the state at the mark, and the later entries
+from its log. One read then confirms the source, verifies the file, and gives the digest that the rebuilt
+node must have.
 
 A reservation only saves work. Whenever it is missing or does not fit, the present state is sent.
 """

@@ -98,8 +98,8 @@ def salvage(view: Pinned, target: Path) -> Gaps:
     try:
         with closing(Builder(target)) as builder:
             copier = _Copier(view, builder, target)
-            copier.copy_around(0)
-            copier.copy_around(_ROWID_MAX)
+            copier.copy_around(0)  # from the beginning of the table
+            copier.copy_around(_ROWID_MAX)  # from its end
             named = copier.follow_index() if builder.key_count < view.key_count else set()
             builder.add_remembered(copier.remembered())
             builder.finish(view.last_applied)
@@ -151,8 +151,9 @@ class _Copier:
         return [numbered.known for numbered in sorted(found.values(), key=lambda numbered: numbered.number)]
 
     def _is_intact(self, row: Any) -> bool:
-        """Return whether the checksum of a row matches. The checksum leaves out the high bits of
-        the revision.
+        """Return whether the checksum of a row matches, and its revision is possible.
+
+        The revision is checked too, because the checksum leaves out its high bits.
         """
         with suppress(Damaged):
             key, value, revision, crc = row

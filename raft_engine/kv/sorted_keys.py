@@ -33,12 +33,12 @@ class SortedKeys:
         """Add a key that does not exist."""
         i = bisect_left(self._uppers, key)
         if i == len(self._uppers):
-            if not i:
+            if not self._buckets:
                 self._buckets = [[key]]
                 self._uppers = [key]
                 self._is_shared = [False]
                 return
-            i -= 1
+            i -= 1  # the key is greater than all others, and goes into the last bucket
             self._uppers[i] = key
         bucket = self._own(i)
         insort(bucket, key)

@@ -5,7 +5,9 @@ A key's revision is the index of the entry that wrote it, so it is the same on e
 operations of an entry take effect together: first every condition is checked, then everything is
 written. An entry with an idempotency key that was used before changes nothing, and returns the
 first result.
+
 `DiskStore` and `MemoryStore` produce the same snapshots and digests, so a cluster may use both.
+
 Threads: `apply`, `snapshot` and `restore` are called by one thread at a time. `get` may be called
 by any thread at any time, and sees each entry completely or not at all. `digest_view` and `apply`
 wait for each other, and so do `scan` and `apply` of a store in memory.
@@ -112,6 +114,7 @@ class KeyValueStore(ABC):
         results: list[Result | None] = []
         with self._gate:
             try:
+                # Each pass applies a series of plain puts together, and then the one entry that ends the series.
                 while len(results) < len(entries):
                     puts: dict[bytes, Item | None] = {}
                     command = collect_puts(entries, results, puts)
@@ -348,7 +351,8 @@ class KeyValueStore(ABC):
             if condition is not None:
                 item = self._find(operation.key)
                 revision = None if item is None else item[1]
-                if revision != (None if condition == ABSENT else condition):
+                expected = None if condition == ABSENT else condition
+                if revision != expected:
                     return ConditionFailed(operation.key, revision)
         return None
 

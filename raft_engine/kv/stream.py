@@ -87,6 +87,7 @@ def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """
     where = f"state for {last_log_id}"
     following = iter(chunks)
+    # Collect chunks until they hold the head's length, and then the whole head.
     begun = bytearray()
     while len(begun) < LENGTH.size or len(begun) < LENGTH.size + LENGTH.unpack_from(begun)[0]:
         chunk = next(following, None)
@@ -149,7 +150,7 @@ def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> 
     for block in map(_decode, blocks):
         if isinstance(block, KeyBlock):
             keys = [last_key, *[row[0] for row in block.rows]]
-            if any(map(operator.ge, keys, keys[1:])):
+            if any(map(operator.ge, keys, keys[1:])):  # a key is not below the next one
                 raise Damaged("the snapshot's keys are not in order", path=where)
             last_key = keys[-1]
             key_count += len(block.rows)

@@ -4,7 +4,8 @@
     remembered   number, idempotency key, fingerprint, result (msgpack), CRC-32: recent commands
     meta         one row: format, applied log id, counts, the ends of the window, CRC-32, cluster id
 
-Format 1 has neither page checksums nor the cluster id.
+The results in `remembered` are numbered in the order of their commands. The *window* is the range of the
+numbers that are still kept. Format 1 has neither page checksums nor the cluster id.
 
 The `crc` of an item covers its key and value, and uses its revision as the initial value. The `crc` of
 a remembered result covers its key, fingerprint and result, and uses its number as the initial value.
@@ -133,8 +134,8 @@ def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: 
             except TypeError:
                 is_intact = False
             if not is_intact:
-                checked_item(key, value, revision, crc, path)
-            if key < start or key == previous:
+                checked_item(key, value, revision, crc, path)  # raises the error that names the key
+            if key < start or key == previous:  # from the second row on, `start` is the previous key
                 raise damaged_database("the keys of the database are not in order", path)
             start = previous = key
             yield key, value, revision

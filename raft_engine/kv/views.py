@@ -117,12 +117,12 @@ class StateView:
         return pack_blocks(self._rows())
 
     def _rows(self) -> Iterator[Row]:
-        now = self._items.get
-        kept = self.overlay.get
+        get_current = self._items.get
+        get_kept = self.overlay.get
         for bucket in self._buckets:
             for key in bucket:
-                item = now(key)  # the dict first, then the overlay: see the module's docstring
-                item = kept(key, item)
+                item = get_current(key)  # the dict first, then the overlay: see the module's docstring
+                item = get_kept(key, item)
                 assert item is not None, "a key of the view was lost"
                 yield key, item[0], item[1]
 

@@ -1,10 +1,11 @@
 """Verifies the frames that stay in the database's write-ahead log.
 
-The checksum VFS covers only the main file. SQLite checks the frames of the write-ahead log at a
-start, but not when it reads them or moves them into the file, where an altered page would get a
-valid checksum. So every commit is moved at once. If a view prevents that, the frames are held: their
-CRCs are kept in memory, each read of a key verifies the frames that it uses (`verifying_vfs`),
-and all frames are verified before the next commit or checkpoint.
+A frame is one changed page with a header. The checksum VFS covers only the main file.
+SQLite checks the frames of the write-ahead log at a start, but not when it reads them or moves them into
+the file, where an altered page would get a valid checksum. So every commit is moved at once. If a view (a
+long read transaction) prevents that, the frames are *held*: their CRCs are kept in memory, each read of a
+key verifies the frames that it uses (`verifying_vfs`), and all frames are verified before the next commit
+or checkpoint.
 
 Held frames are also verified at the end of a scan. SQLite's own checkpoint on closing is switched off.
 
@@ -79,8 +80,8 @@ class WriteAheadLog:
         self.held = Held()
         self._page_crcs = array("L")
         # After a truncation, ext4 (auto_da_alloc) writes out the whole file when any descriptor of it
-        # is next closed. That costs nothing now. The end of a long view would do it with the GIL held,
-        # and miss enough heartbeats for an election.
+        # is next closed. So close one now, while that costs nothing. Otherwise the end of a long view
+        # would do it, with the GIL held, and the node would miss enough heartbeats for an election.
         with suppress(OSError):
             os.close(os.open(self.path, os.O_RDONLY))
 

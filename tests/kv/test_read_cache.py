@@ -7,7 +7,7 @@ import pytest
 from raft_engine.errors import Stopped
 from raft_engine.kv import read_cache
 from raft_engine.kv.disk_store import DiskStore
-from raft_engine.kv.read_cache import ABSENT, ReadCache
+from raft_engine.kv.read_cache import NOT_CACHED, ReadCache
 from tests.kv.entries import STORES, Log, new_store
 
 SIZE = read_cache.ITEM_BYTES + len(b"key0") + len(b"value")
@@ -25,7 +25,7 @@ def kind(tmp_path):
 
 
 def test_miss():
-    assert ABSENT is ReadCache().get(b"key0")
+    assert NOT_CACHED is ReadCache().get(b"key0")
 
 
 def test_absent_key_is_cached():
@@ -41,7 +41,7 @@ def test_eviction(monkeypatch):
         cache = ReadCache()
         for each in range(9):  # 0 to 3 and 4 to 7 fill a generation, 8 begins another
             cache.keep(b"key%d" % each, (b"value", each))
-        return cache.get(b"key%d" % number) is not ABSENT
+        return cache.get(b"key%d" % number) is not NOT_CACHED
 
     assert [4, 5, 6, 7, 8] == [number for number in range(9) if holds(number)]
 
