@@ -315,7 +315,11 @@ class BackupReader:
             return _description_decoder.decode(encoded), fixed + encoded
 
     def _read_snapshot(self, offset: int, count: int) -> bytes:
-        """Continue reading, or return the last piece again with more bytes after it."""
+        """Return bytes of the snapshot, as a `ReadAt` does, although the backup cannot be read backwards.
+
+        The snapshot's reader goes back only once: it reads the start of the trailer, and then the whole
+        trailer. For that, the last piece is kept in `_last`.
+        """
         position = self._checksum.size_bytes - self._snapshot_at
         again = self._last if offset < position else b""
         assert offset == position - len(again), "a backup is read from front to end"

@@ -1,6 +1,9 @@
 """Keeps disk space free for the log during bulk work: a snapshot transfer, a backup, a view or a
 conversion.
 
+The node follows these rules. This module checks the first. The write-ahead log is that of the key-value
+store's database, which grows as long as any read of the database lasts.
+
 - A file for bulk work is written only if 32 MiB stay free, or the size of the file if that is less.
 - If the write-ahead log exceeds 256 MiB or a quarter of the remaining space, a transfer or a backup
   continues from a temporary copy, provided that the copy fits.

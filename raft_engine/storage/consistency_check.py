@@ -1,8 +1,11 @@
 """Checks whether log, snapshot and state machine of a node match.
 
-    the log begins after both              entries between them and the log are missing
-    the log ends before the state machine  applied entries, which were durable, are missing in the
-    log different entries at the machine's end one of the two is from another node or another time
+The state ends at the last entry of the state machine or of the snapshot, whichever is later. These
+mismatches are damage:
+
+- The log begins after the end of the state. The entries in between are missing.
+- The log ends before the state. Applied entries, which were durable, are missing from the log.
+- The log has another entry where the state ends. One of the two is from another node or another time.
 
 Every start runs these checks, and so do tools that inspect a directory.
 Source: openraft `storage/helper.rs`; dissertation 5.
@@ -18,35 +21,35 @@ from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.types.log_id import LogId
 
 
-def continues(found: LogState, snapshot_end: LogId) -> bool:
+def continues(log: LogState, snapshot_end: LogId) -> bool:
     """Return whether the log contains the last entry of the snapshot, or begins after it."""
-    if found.last.index < snapshot_end.index:
+    if log.last.index < snapshot_end.index:
         return False
-    if found.purged.index > snapshot_end.index:
+    if log.purged.index > snapshot_end.index:
         return True
-    return _id_at(found, snapshot_end) == snapshot_end
+    return _id_at(log, snapshot_end) == snapshot_end
 
 
-def check_agreement(found: LogState, applied: LogId, path: str) -> None:
+def check_agreement(log: LogState, applied: LogId, path: str) -> None:
     """Check that the log continues where the state machine ends.
 
     Args:
-        found: The log. A log that ended before the newest snapshot has been reset to that snapshot.
+        log: The log. A log that ended before the newest snapshot has been reset to that snapshot.
         applied: The last entry of the state machine, or of the snapshot if the snapshot is newer.
 
     Raises:
         Damaged: The stored data is corrupt.
     """
-    if found.purged.index > applied.index:
-        message = f"the log begins after entry {found.purged.index}, but the state machine ends at entry {applied.index}: a snapshot is missing"
-    elif found.last.index < applied.index:
+    if log.purged.index > applied.index:
+        message = f"the log begins after entry {log.purged.index}, but the state machine ends at entry {applied.index}: a snapshot is missing"
+    elif log.last.index < applied.index:
         message = (
-            f"the log ends at entry {found.last.index}, before entry {applied.index}, which the state machine has applied"
+            f"the log ends at entry {log.last.index}, before entry {applied.index}, which the state machine has applied"
         )
-    elif _id_at(found, applied) != applied:
+    elif _id_at(log, applied) != applied:
         message = (
             f"the state machine has applied entry {applied.index} of term {applied.term}, "
-            f"but the log has term {_id_at(found, applied).term} there: they do not belong together"
+            f"but the log has term {_id_at(log, applied).term} there: they do not belong together"
         )
     else:
         return
@@ -62,8 +65,8 @@ def older_than_point(applied: LogId, point: LogId, directory: Path) -> Damaged:
     )
 
 
-def _id_at(found: LogState, where: LogId) -> LogId:
-    if where.index == found.purged.index:
-        return found.purged
-    run = [run for run in found.runs if run.first_index <= where.index][-1]
+def _id_at(log: LogState, where: LogId) -> LogId:
+    if where.index == log.purged.index:
+        return log.purged
+    run = [run for run in log.runs if run.first_index <= where.index][-1]
     return LogId(run.term, run.node_id, where.index)

@@ -35,9 +35,12 @@ class DiskCall:
         self.path = path
         self._thread = threading.get_native_id()
         self._cpu_s = float("-inf")
+        """The thread's CPU time at its last progress. With minus infinity, the next look counts as progress."""
         self._waited_ms = 0.0
         self._writes: int | None = None
+        """The thread's number of completed writes when they were last counted."""
         self._counted_at_ms = 0.0
+        """The value of `_waited_ms` at that count."""
 
     def __enter__(self) -> None:
         _calls.add(self)

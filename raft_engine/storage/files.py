@@ -50,6 +50,7 @@ _ADVICE: Final = {
 }
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 _PASSING: Final = (*NO_SPACE, errno.EIO, errno.EMFILE, errno.ENFILE)
+"""The errors that may go away by themselves, so that the node tries to start its engine again."""
 
 
 class SyncError(OSError):

@@ -1,18 +1,21 @@
 """Links a log to the vote that belongs to it.
 
-A wipe moves a log aside and begins a new log, and an undo restores the old log. Each time, the new
-current log gets a new name, its generation. The generation is stored in the log's own directory
-and, together with the recovery marker, beside the vote. If the two copies differ, the log was moved
-by hand: with an older log the node would lack entries that it has acknowledged.
+A wipe moves a log aside and begins a new log, and an undo restores the old log. Each time, the log
+that is in place afterwards gets a new name, its *generation*: a time in UTC and 64 random bits. The
+name is in the file `log/generation`. A log that was never wiped has no generation.
 
-The generation of one other log is stored beside the vote: the log retired by the wipe that the node
-is recovering from, which may be restored. A log that was never wiped has no generation.
+Two generations are stored with the vote:
 
-The generation of the retired log is cleared before the new log holds an entry beyond the barrier. If an
-operator moves the retired log back by hand, the node continues with that log and keeps recovering.
+    generation   of the current log
+    retired      of the log that the last wipe put aside, as long as that log may be restored
 
-A generation consists of a time in UTC and 64 random bits. The log's copy is the file `log/generation`,
-and the node refuses to start if the two copies differ.
+The node refuses to start on any other log. Such a log was moved into place by hand, and would lack
+entries that the node has acknowledged.
+
+The *barrier* is an entry that the leader wrote after the node had stopped for the wipe. A wiped node
+is recovering until its log reaches the barrier. If an operator moves the retired log back by hand
+during that time, the node continues with that log and keeps recovering. `retired` is cleared before
+the current log gets an entry beyond the barrier, because the retired log would lack that entry.
 
 Described in docs/rejoin.md.
 """
@@ -64,7 +67,7 @@ def write_generation(path: Path, generation: str, files: Files) -> None:
     files.replace(directory / GENERATION_NAME, f"{generation}\n".encode())
 
 
-def named_generation(path: Path, files: Files) -> str:
+def ensure_generation(path: Path, files: Files) -> str:
     """Return the generation of an existing log, and make sure that the generation is durable. A log
     without a generation gets a new generation.
     """
@@ -99,26 +102,48 @@ def claim_log(path: Path, files: Files) -> None:
         if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
             _name_next_log(path, files)
             return
-        found = _misplaced(path, files)
-        if found is None:
+        generation = read_generation(path, files)
+        stored = read_generations(path, files)
+        if generation == stored.generation:
             return
-        generation, stored = found
         if not belongs(generation, stored):
             raise _foreign(path, generation, stored)
-        if files.exists(path / NOTE_NAME):
+        if files.exists(path / NOTE_NAME):  # the wipe's description was moved back together with the data
             files.unlink(path / NOTE_NAME)
             files.fsync_dir(path)
-        if not stored.generation:
-            save_generations(path, files, generation=named_generation(path, files))
+        if not stored.generation:  # no generation is stored with the vote yet, so the log's own is taken
+            save_generations(path, files, generation=ensure_generation(path, files))
             return
-        renewed = new_generation(files)  # there may be copies of this log
-        save_generations(path, files, generation=renewed)
-        write_generation(path, renewed, files)
-        save_generations(path, files, retired=stored.generation)
+        _adopt_restored_log(path, files, displaced=stored.generation)
     _logger.warning(
         "the log that the last wipe put aside was moved back by hand (%s): the node continues with it and keeps recovering",
         path / LOG_DIRECTORY,
     )
+
+
+def _adopt_restored_log(path: Path, files: Files, displaced: str) -> None:
+    """Make the retired log, which was moved back by hand, the current log.
+
+    The log gets a new generation, so that a copy of it can never pass for the current log. The
+    order of the writes keeps the log acceptable after a crash at any point:
+
+        after write   the log is   stored `generation`   stored `retired`
+        (none)        old          displaced             old
+        1             old          new                   old
+        2             new          new                   old
+        3             new          new                   displaced
+
+    Only two generations can be stored, so a crash after write 1 or 2 forgets the displaced log, which
+    is refused from then on. After write 2, a copy of the restored log may still be moved in instead.
+    Neither loses an entry: the node keeps recovering, and `retired` is cleared at the barrier as always.
+
+    Args:
+        displaced: The generation of the log that was in place before.
+    """
+    new = new_generation(files)
+    save_generations(path, files, generation=new)
+    write_generation(path, new, files)
+    save_generations(path, files, retired=displaced)
 
 
 def check_generation(path: Path, files: Files) -> None:
@@ -129,10 +154,10 @@ def check_generation(path: Path, files: Files) -> None:
         NewerFormat: A later version wrote the data.
         OSError: A system call failed.
     """
-    found = _misplaced(path, files)
-    if found is None:
+    if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         return
-    generation, stored = found
+    generation = read_generation(path, files)
+    stored = read_generations(path, files)
     if not belongs(generation, stored):
         raise _foreign(path, generation, stored)
 
@@ -155,17 +180,6 @@ def _name_next_log(path: Path, files: Files) -> None:
     stored = read_generations(path, files)
     if stored.generation and read_generation(path, files) != stored.generation:
         write_generation(path, stored.generation, files)
-
-
-def _misplaced(path: Path, files: Files) -> tuple[str, Generations] | None:
-    """Return the generation of the log and the generations stored beside the vote, if they do not
-    match. Return None if they match, or if there is no log.
-    """
-    if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
-        return None
-    generation = read_generation(path, files)
-    stored = read_generations(path, files)
-    return None if generation == stored.generation else (generation, stored)
 
 
 def _foreign(path: Path, generation: str, stored: Generations) -> Damaged:

@@ -103,8 +103,10 @@ class HardStateFile:
         self.generations = stored
 
     def forbid_restore(self, last: LogIndex) -> None:
-        """Forbid restoring the retired log, before the current log gets an entry beyond the
-        barrier. The retired log lacks the entries that are acknowledged from then on.
+        """Forbid restoring the retired log if the current log is about to grow beyond the barrier.
+
+        `last` is the index at which the current log will end. The retired log would lack the
+        entries that are acknowledged from then on. `generations` explains the terms.
         """
         recovery = self.value.recovery
         if self.generations.retired and recovery is not None and last > recovery.until.index:

@@ -39,7 +39,7 @@ FILE_NAME: Final = "identity.json"
 LOCK_NAME: Final = "lock"
 FORMAT: Final = 2
 """The format that is written if an older program must refuse the directory instead of ignoring new
-fields (`_must_be_known`). Otherwise format 1 is written.
+fields (`_needs_format_2`). Otherwise format 1 is written.
 """
 _INCARNATION_BITS: Final = 128
 
@@ -87,7 +87,7 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     ended_in_order: bool = False
     """Whether the last run ended cleanly; False while the node runs."""
     copied: Copied = Copied.NO
-    """The node is excluded until the other voters have confirmed this copy."""
+    """Whether this directory is an unconfirmed copy. The node is excluded until the other voters confirm it."""
     fenced: str = ""
     """Why this node is excluded permanently: it runs on an older copy, or its cluster was
     replaced."""
@@ -148,10 +148,10 @@ def save_identity(directory: Path, identity: Identity, files: Files) -> None:
 
 def encode_identity(identity: Identity) -> bytes:
     """Return the content of an identity's file."""
-    return checksummed_json.encode("identity", identity, FORMAT if _must_be_known(identity) else 1)
+    return checksummed_json.encode("identity", identity, FORMAT if _needs_format_2(identity) else 1)
 
 
-def _must_be_known(identity: Identity) -> bool:
+def _needs_format_2(identity: Identity) -> bool:
     """Return whether the identity needs format 2. That is the case if the node is excluded, if its
     cluster replaced another cluster, or if the node waits to join a particular cluster.
     """
@@ -198,10 +198,11 @@ def new_incarnation(files: Files) -> Incarnation:
 
 def _copied(identity: Identity, created_at: str) -> Copied:
     """Return what kind of copy this directory is. The directory counts as a copy until it is confirmed."""
-    before = identity.hard_state_created_at
-    is_other_file = before and created_at and before != created_at
+    recorded = identity.hard_state_created_at
+    is_other_file = recorded and created_at and recorded != created_at  # an unknown time proves nothing
     if not (is_other_file and identity.has_promised):
         return identity.copied
+    # A copy of an unconfirmed copy gets the stricter of the two kinds.
     return Copied.MOVED if identity.ended_in_order and identity.copied is Copied.NO else Copied.RUNNING
 
 

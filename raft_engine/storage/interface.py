@@ -137,8 +137,10 @@ class ChecksWrites(Protocol):
 
 
 def takes_data(check: object) -> bool:
-    """Return whether a state machine's `check` is the method of `ChecksWrites`. The application may
-    use the same name for something else.
+    """Return whether a state machine's `check` is the method of `ChecksWrites`.
+
+    The application may use the same name for something else. So the method counts only if it is not
+    async, can be called with one argument, and does not annotate that argument as a number or string.
     """
     if not callable(check) or inspect.iscoroutinefunction(check):
         return False

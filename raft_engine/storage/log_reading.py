@@ -86,21 +86,22 @@ def entries_in(path: Path, since: LogIndex = FIRST, upto: LogIndex = LAST, *, fi
     """
     files = files or Files()
     marks = read_marks(path, files)
-    found = segment_paths(path / LOG_DIRECTORY, files)
-    firsts = [first for first in sorted(found) if first <= min(marks.newest, upto)]
+    segments = segment_paths(path / LOG_DIRECTORY, files)
+    firsts = [first for first in sorted(segments) if first <= min(marks.newest, upto)]
     begin = max(since, marks.purged.index + 1)
-    needed = [first for first, following in pairwise([*firsts, LAST]) if following > begin]
+    needed = [first for first, next_first in pairwise([*firsts, LAST]) if next_first > begin]
     last: LogId | None = None
     for first in needed:
-        data = files.read_whole(found[first])
+        segment = segments[first]
+        data = files.read_whole(segment)
         damaged: Damaged | None = None
         try:
-            header, scan = load_segment(data, found[first], last, marks, is_newest=first == marks.newest)
+            header, scan = load_segment(data, segment, last, marks, is_newest=first == marks.newest)
         except Damaged as error:
-            if error.record is None:
+            if error.record is None:  # the segment as a whole is wrong, so none of its records can be used
                 raise
             damaged = error
-            header, scan = salvaged(data, found[first])
+            header, scan = salvaged(data, segment)
         last = scan.last
         for index, offset in enumerate(scan.offsets, header.first_index):
             if begin <= index <= upto:

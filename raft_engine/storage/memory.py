@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
+from typing import NamedTuple
 
 import msgspec
 
@@ -112,18 +113,28 @@ class HeldBytes:
         self._data = b""
 
 
+class _Complete(NamedTuple):
+    meta: SnapshotMeta
+    data: bytes
+
+
+class _Partial(NamedTuple):
+    meta: SnapshotMeta
+    data: bytearray
+
+
 class MemorySnapshots:
     """A `SnapshotStorage` in byte strings, in the format of `SnapshotFiles`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._newest: tuple[SnapshotMeta, bytes] | None = None
-        self._replaced: tuple[SnapshotMeta, bytes] | None = None  # may still be sent to a target
-        self._receiving: tuple[SnapshotMeta, bytearray] | None = None
+        self._newest: _Complete | None = None
+        self._replaced: _Complete | None = None  # may still be sent to a target
+        self._receiving: _Partial | None = None
 
     def newest(self) -> SnapshotMeta | None:
         with self._lock:
-            return self._newest[0] if self._newest else None
+            return self._newest.meta if self._newest else None
 
     def build(self, last_log_id: LogId, membership: StoredMembership, chunks: Iterable[bytes]) -> SnapshotMeta:
         meta = SnapshotMeta(last_log_id, membership, new_snapshot_id(last_log_id, secrets.randbits(32)))
@@ -144,11 +155,11 @@ class MemorySnapshots:
 
     def receive(self, meta: SnapshotMeta, offset: int, data: bytes, *, done: bool) -> tuple[int, bool]:
         with self._lock:
-            if self._newest is not None and self._newest[0] == meta:
+            if self._newest is not None and self._newest.meta == meta:
                 return meta.size_bytes, True
-            if self._receiving is None or self._receiving[0] != meta:
-                self._receiving = (meta, bytearray())
-            have = self._receiving[1]
+            if self._receiving is None or self._receiving.meta != meta:
+                self._receiving = _Partial(meta, bytearray())
+            have = self._receiving.data
             if offset <= len(have) and offset + len(data) <= meta.size_bytes:
                 have += data[len(have) - offset :]
             if len(have) < meta.size_bytes or not done:
@@ -160,11 +171,15 @@ class MemorySnapshots:
 
     def adopt(self, meta: SnapshotMeta) -> None:
         with self._lock:
-            if self._newest is not None and self._newest[0] == meta:
+            if self._newest is not None and self._newest.meta == meta:
                 return
-            if self._receiving is None or self._receiving[0] != meta or not _is_undamaged(bytes(self._receiving[1]), meta):
+            if (
+                self._receiving is None
+                or self._receiving.meta != meta
+                or not _is_undamaged(bytes(self._receiving.data), meta)
+            ):
                 raise StorageError(f"snapshot {meta.snapshot_id} was not received completely", path=_MEMORY)
-            data = bytes(self._receiving[1])
+            data = bytes(self._receiving.data)
             self._receiving = None
         self._publish(meta, data)
 
@@ -174,15 +189,15 @@ class MemorySnapshots:
 
     def _publish(self, meta: SnapshotMeta, data: bytes) -> None:
         with self._lock:
-            if self._newest is None or self._newest[0].last_log_id <= meta.last_log_id:
+            if self._newest is None or self._newest.meta.last_log_id <= meta.last_log_id:
                 self._replaced = self._newest
-                self._newest = (meta, data)
+                self._newest = _Complete(meta, data)
 
     def _find(self, meta: SnapshotMeta) -> bytes:
         with self._lock:
             for kept in (self._newest, self._replaced):
-                if kept is not None and kept[0].snapshot_id == meta.snapshot_id:
-                    return kept[1]
+                if kept is not None and kept.meta.snapshot_id == meta.snapshot_id:
+                    return kept.data
         raise StorageError(f"snapshot {meta.snapshot_id} is gone", path=_MEMORY)
 
 

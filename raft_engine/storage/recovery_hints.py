@@ -60,8 +60,10 @@ def name_node(error: BaseException, node_id: int) -> None:
 
 
 def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:
-    """Return the hint of a failed start for a node whose process already runs. Return None if the
-    hint advises no rebuild.
+    """Adapt the hint of a failed start to a node whose process keeps running without its engine.
+
+    The explanation at the hint's beginning is kept, and its commands are replaced, because the process
+    need not be started. Return None if the hint advises something other than a rebuild.
     """
     steps = steps_of(hint)
     if hint == NEW_INCARNATION_HINT:

@@ -85,16 +85,21 @@ class Rejection(NamedTuple):
 
 
 class _Receiving:
-    """A snapshot that is being received. `have` bytes are in the file. `is_verified` means that the
-    snapshot is complete and that every checksum matches.
+    """A snapshot that is being received.
+
+    Attributes:
+        received_bytes: How many bytes are in the file.
+        flushed_bytes: How many of them were already passed to the disk, so that the final sync is short.
+        is_verified: Whether the snapshot is complete, and every checksum matches.
     """
 
-    __slots__ = ("descriptor", "have", "is_verified", "meta", "synced")
+    __slots__ = ("descriptor", "flushed_bytes", "is_verified", "meta", "received_bytes")
 
     def __init__(self, meta: SnapshotMeta, descriptor: int) -> None:
         self.meta = meta
         self.descriptor = descriptor
-        self.have = self.synced = 0
+        self.received_bytes = 0
+        self.flushed_bytes = 0
         self.is_verified = False
 
 
@@ -160,8 +165,9 @@ class SnapshotFiles:
         self._receiving_lock = threading.Lock()
         self._lock = threading.Lock()  # guards the fields below
         self._kept: list[SnapshotMeta] = []  # oldest first
-        self._open: OrderedDict[str, int] = OrderedDict()
-        # snapshots being read through `open`, with their descriptors
+        # the descriptors that `read_chunk` keeps open, by snapshot id, the least recently used first
+        self._sending: OrderedDict[str, int] = OrderedDict()
+        # the ids of the snapshots that are being read through `open` or `hold`, with their descriptors
         self._readers: set[tuple[str, int]] = set()
         self._receiving: _Receiving | None = None
         self.rejection: Rejection | None = None
@@ -178,7 +184,9 @@ class SnapshotFiles:
     def is_newest_missing(self) -> bool:
         """Return whether another program has deleted the file of the newest snapshot."""
         meta = self.newest()
-        return meta is not None and not self._files.exists(self._path(meta.snapshot_id)) and meta is self.newest()
+        if meta is None or self._files.exists(self._path(meta.snapshot_id)):
+            return False
+        return meta is self.newest()  # otherwise this node has replaced the file itself meanwhile
 
     def kept(self) -> list[SnapshotMeta]:
         """Return all complete snapshots on disk, oldest first."""
@@ -246,7 +254,7 @@ class SnapshotFiles:
             self._files.close(descriptor)
 
     def hold(self, meta: SnapshotMeta) -> HeldFile:
-        path, descriptor = self._add_reader(meta, write=True)
+        path, descriptor = self._add_reader(meta, write=True)  # `_release` may have to truncate the file
         return HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
     def _add_reader(self, meta: SnapshotMeta, *, write: bool) -> tuple[Path, int]:
@@ -263,7 +271,7 @@ class SnapshotFiles:
         return StorageError(f"snapshot {meta.snapshot_id} {what}: {cause.strerror}", path=str(self.directory))
 
     def _release(self, meta: SnapshotMeta, descriptor: int) -> None:
-        """Close a held file.
+        """Close a held file. If the snapshot was removed and has no other reader, free its space gradually.
 
         Raises:
             StorageError: The data cannot be read or used.
@@ -282,7 +290,7 @@ class SnapshotFiles:
     def read_chunk(self, meta: SnapshotMeta, offset: int, bytes_max: int) -> bytes:
         with self._lock:
             try:
-                return self._files.pread(self._shipping(meta.snapshot_id), bytes_max, offset)
+                return self._files.pread(self._open_for_sending(meta.snapshot_id), bytes_max, offset)
             except OSError as error:
                 raise self._error(meta, "cannot be read", error) from error
 
@@ -305,10 +313,10 @@ class SnapshotFiles:
                 return meta.size_bytes, True
             try:
                 receiving = self._receive_into(meta)
-                if data and offset == receiving.have == 0:
+                if data and offset == receiving.received_bytes == 0:
                     require_space(self._files, self.directory, meta.size_bytes)
                 self._append(receiving, offset, data, on_data)
-                if done and receiving.have == meta.size_bytes and not receiving.is_verified:
+                if done and receiving.received_bytes == meta.size_bytes and not receiving.is_verified:
                     self._verify(receiving, check_file)
             except SnapshotDeferred as error:
                 self._reject(meta, str(error), lacks_space=True)
@@ -318,7 +326,7 @@ class SnapshotFiles:
                     self._forget_receiving()
                 self._discard(self.directory / _RECEIVING_NAME)
                 raise
-            return receiving.have, receiving.is_verified
+            return receiving.received_bytes, receiving.is_verified
 
     @_writing
     def adopt(self, meta: SnapshotMeta) -> None:
@@ -347,8 +355,8 @@ class SnapshotFiles:
         with self._receiving_lock:
             self._forget_receiving()
         with self._lock:
-            while self._open:
-                self._files.close(self._open.popitem()[1])
+            while self._sending:
+                self._files.close(self._sending.popitem()[1])
 
     # --- building and publishing ------------------------------------------------------------------
 
@@ -405,8 +413,9 @@ class SnapshotFiles:
             free(self._files, descriptor)
 
     def _remove_old(self) -> list[int]:
-        """Remove old snapshots. For a large unused file, remove only the name, and return the
-        file's descriptor for `free`.
+        """Remove the snapshots beyond the number to keep, and every point but the newest.
+
+        For a large unused file, remove only the name, and return the file's descriptor for `free`.
         """
         unnamed = []
         recent = self._kept[-self._keep :]
@@ -414,8 +423,9 @@ class SnapshotFiles:
             if old in recent and not old.is_point:
                 continue
             path = self._path(old.snapshot_id)
+            is_large = old.size_bytes > STEP_BYTES and not old.is_point  # a point's size is that of the state machine
             with suppress(FileNotFoundError):
-                if old.size_bytes > STEP_BYTES and not (old.is_point or self._is_read(old.snapshot_id)):
+                if is_large and not self._is_read(old.snapshot_id):
                     unnamed.append(unname(self._files, path))
                 else:
                     self._files.unlink(path)
@@ -423,7 +433,7 @@ class SnapshotFiles:
         return unnamed
 
     def _is_read(self, snapshot_id: str) -> bool:
-        return snapshot_id in self._open or any(snapshot_id == read for read, _ in tuple(self._readers))
+        return snapshot_id in self._sending or any(snapshot_id == read for read, _ in tuple(self._readers))
 
     # --- receiving --------------------------------------------------------------------------------
 
@@ -447,16 +457,19 @@ class SnapshotFiles:
         return self._receiving
 
     def _append(self, receiving: _Receiving, offset: int, data: bytes, on_data: OnData | None) -> None:
-        """Write what a chunk adds to the bytes that are in the file."""
-        if offset <= receiving.have < offset + len(data) <= receiving.meta.size_bytes:
-            missing = data[receiving.have - offset :]
-            self._files.pwrite(receiving.descriptor, missing, receiving.have)
+        """Write the bytes of a chunk that are not in the file yet.
+
+        A chunk is ignored if it has no such bytes, would leave a gap, or reaches beyond the snapshot's size.
+        """
+        if offset <= receiving.received_bytes < offset + len(data) <= receiving.meta.size_bytes:
+            missing = data[receiving.received_bytes - offset :]
+            self._files.pwrite(receiving.descriptor, missing, receiving.received_bytes)
             if on_data is not None:
-                on_data(receiving.have, missing)
-            receiving.have += len(missing)
-            if receiving.have - receiving.synced >= WRITE_BEHIND_BYTES:
+                on_data(receiving.received_bytes, missing)
+            receiving.received_bytes += len(missing)
+            if receiving.received_bytes - receiving.flushed_bytes >= WRITE_BEHIND_BYTES:
                 self._files.write_behind(receiving.descriptor)
-                receiving.synced = receiving.have
+                receiving.flushed_bytes = receiving.received_bytes
 
     def _reject(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
         _logger.warning("the snapshot %s is rejected and will be fetched again: %s", meta.snapshot_id, reason)
@@ -475,7 +488,7 @@ class SnapshotFiles:
                 check_snapshot(self._reader(receiving.descriptor), receiving.meta, str(path))
         except StorageError as error:
             self._reject(receiving.meta, f"{DAMAGED}: {error.message}", lacks_space=False)
-            receiving.have = receiving.synced = 0
+            receiving.received_bytes = receiving.flushed_bytes = 0
             self._files.cut(receiving.descriptor, 0)
         else:
             receiving.is_verified = True
@@ -491,17 +504,17 @@ class SnapshotFiles:
     def _reader(self, descriptor: int) -> ReadAt:
         return partial(_read_at, self._files, descriptor, self.directory)
 
-    def _shipping(self, snapshot_id: str) -> int:
+    def _open_for_sending(self, snapshot_id: str) -> int:
         """Return the open file of a snapshot. If too many files are open, close the least recently
         used file.
         """
-        if snapshot_id in self._open:
-            self._open.move_to_end(snapshot_id)
-            return self._open[snapshot_id]
+        if snapshot_id in self._sending:
+            self._sending.move_to_end(snapshot_id)
+            return self._sending[snapshot_id]
         descriptor = self._files.open(self._path(snapshot_id), write=False)
-        self._open[snapshot_id] = descriptor
-        if len(self._open) > OPEN_SNAPSHOTS_MAX:
-            self._files.close(self._open.popitem(last=False)[1])
+        self._sending[snapshot_id] = descriptor
+        if len(self._sending) > OPEN_SNAPSHOTS_MAX:
+            self._files.close(self._sending.popitem(last=False)[1])
         return descriptor
 
     def _path(self, snapshot_id: str) -> Path:
@@ -517,11 +530,13 @@ class SnapshotFiles:
             if name.endswith(".tmp"):
                 self._files.unlink(self.directory / name)
         found = read_snapshot_metas(self.directory, self._files)
-        # A full snapshot that was put back must replace the point that stood in for it.
+        # At the same entry, a full snapshot counts as newer than a point. An operator may have put back
+        # the lost snapshot for which that point was made.
         self._kept = sorted(found, key=lambda meta: (meta.last_log_id, not meta.is_point))
         self._files.fsync_dir(self.directory)
         for descriptor in self._remove_old():
             self._files.close(descriptor)  # at once, as no requests are served yet
+        # Only the newest snapshot may still have a received file that waits for its installation.
         wanted = [received_path(self.directory, meta).name for meta in self._kept[-1:]]
         for name in self._files.names(self.directory):
             if name.endswith(RECEIVED_SUFFIX) and name not in wanted:
@@ -536,8 +551,8 @@ def received_path(directory: Path, point: SnapshotMeta) -> Path:
 def read_own_meta(read_at: Callable[[int, int], bytes], size: int, path: Path, files: Files) -> SnapshotMeta:
     """Return the metadata in a file of a directory of snapshots.
 
-    The name of a snapshot has random bits, so the name shows whether the content belongs to another
-    file.
+    A file is named after its snapshot's id, which has random bits. If no file in the directory has the
+    name that belongs to this content, the content has come from elsewhere.
 
     Raises:
         Damaged: The header or the end is altered, or the directory has no snapshot of that name.

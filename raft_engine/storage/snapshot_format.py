@@ -157,6 +157,10 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
 
 
 def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iterator[bytes]:
+    """Yield the verified chunks after the header, and then check the trailer.
+
+    If `size` is None, other bytes may follow the snapshot, and the trailer is recognised by its mark.
+    """
     offset = len(header)
     running = zlib.crc32(header)
     count = 0

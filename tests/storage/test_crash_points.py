@@ -21,7 +21,7 @@ from raft_engine.storage.directory import data_dir
 from raft_engine.storage.files import Files
 from raft_engine.storage.log import checks as log_checks
 from raft_engine.storage.log import segment_log
-from raft_engine.storage.log.seal import Before, Seals
+from raft_engine.storage.log.seal import LaterSeals, Seals
 from raft_engine.storage.log.segment_log import SegmentLog
 from raft_engine.storage.snapshot_files import SnapshotFiles
 from raft_engine.storage.two_slots import TwoSlots
@@ -373,7 +373,7 @@ def test_rot_taken_for_a_torn_write_is_found(monkeypatch):
     def knows_nothing(value, path):
         return msgspec.structs.replace(decode(value, path), durable=LogIndex(0))
 
-    monkeypatch.setattr(Seals, "behind", lambda _self, _data, since: Before(0, since))
+    monkeypatch.setattr(Seals, "after", lambda _self, _data, since: LaterSeals(0, since))
     monkeypatch.setattr("raft_engine.storage.log.segment_log.decode_marks", knows_nothing)
     assert found_in("log: entries of a sector")
 

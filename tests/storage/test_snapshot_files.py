@@ -180,7 +180,7 @@ def test_a_replaced_snapshot_stays_open_for_its_readers_but_not_for_ever(snapsho
     for index in range(1, OPEN_SNAPSHOTS_MAX + 3):
         metas.append(build(snapshots, index))
         snapshots.read_chunk(metas[-1], 0, 10)
-    assert len(snapshots._open) == OPEN_SNAPSHOTS_MAX
+    assert len(snapshots._sending) == OPEN_SNAPSHOTS_MAX
     assert len(snapshots.read_chunk(metas[-2], 0, 10)) == 10
     with pytest.raises(StorageError):
         snapshots.read_chunk(metas[0], 0, 10)

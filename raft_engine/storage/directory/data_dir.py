@@ -74,7 +74,7 @@ DAMAGE_FILE: Final = "damaged"
 ENGINE_FILES: Final = frozenset({CLASS_FILE, KEYS_FILE, SCRUB_FILE, DAMAGE_FILE})
 """The files in the state machine's directory that hold none of its data."""
 FIRST_INDEX: Final = LogIndex(1)
-_KEPT_HERE: Final = (
+_PROTECTED_FIELDS: Final = (
     "boots",
     "known",
     "hard_state_created_at",
@@ -84,7 +84,7 @@ _KEPT_HERE: Final = (
     "superseded_by",
     "replaces",
 )
-"""The fields of an identity that only this module changes."""
+"""The fields of an identity that `DataDir.save_identity` ignores, because other methods change them."""
 BOOTS_KEPT: Final = 16
 """The number of starts reported to peers. A peer that missed fewer starts can tell whether this
 directory descends from the start that it knows."""
@@ -136,7 +136,9 @@ class DataDir:
         # identity.
         self._identity_lock = threading.Lock()
         self._is_appending_first = False
+        """Whether `ensure_first_entry` is writing. It marks the log as created only after the entry is durable."""
         self._is_start_counted = True
+        """False while a full disk has kept this start out of the stored `boot_count`."""
         self._log: SegmentLog | None = None
         self._snapshots: SnapshotFiles | None = None
         with disk_errors("opening the data directory", path), ExitStack() as undo:
@@ -180,11 +182,13 @@ class DataDir:
         return self.path / STATE_MACHINE_DIRECTORY
 
     def save_identity(self, identity: Identity) -> None:
-        """Replace the identity, durably. `log_created` and the fields of this module are never
-        reset.
+        """Replace the identity, durably.
+
+        The caller's copy may be outdated, as other threads change the identity too. So `log_created`
+        and `boot_count` never go back, and the `_PROTECTED_FIELDS` keep their present values.
         """
         with self._identity_lock:
-            kept = {name: getattr(self._identity, name) for name in _KEPT_HERE}
+            kept = {name: getattr(self._identity, name) for name in _PROTECTED_FIELDS}
             log_created = identity.log_created or self._identity.log_created
             boot_count = max(identity.boot_count, self._identity.boot_count)
             self._save_identity(identity, log_created=log_created, boot_count=boot_count, **kept)
@@ -208,10 +212,11 @@ class DataDir:
         addresses: Mapping[PeerId, str] | None = None,
         took_part: Mapping[PeerId, Boot] | None = None,
     ) -> None:
-        """Store the known starts of peers, and where to verify the next ones.
+        """Store the latest known start of each peer.
 
         Args:
-            took_part: see `KnownBoot`.
+            addresses: Where each peer was last reached. Its next start is verified at that address.
+            took_part: For each peer that runs on an unconfirmed copy, its last start that participated.
         """
         addresses = addresses or {}
         took_part = took_part or {}
@@ -319,7 +324,7 @@ class DataDir:
         self._snapshots = snapshots
 
     def keep_spare_point(self) -> None:
-        """Describe the newest snapshot beside the log, until the stores are closed."""
+        """Keep the file `log/point` (see `spare_point`) in step with the newest snapshot, until the stores are closed."""
         self.snapshots.on_newest = lambda meta: write_spare_point(self.path, self._files, meta)
         if (newest := self.snapshots.newest()) is not None:
             self.snapshots.on_newest(newest)
@@ -342,8 +347,8 @@ class DataDir:
         the entry had to be written.
 
         Every first member writes the same bytes, so their logs agree before any node has led.
-        Afterwards the log is marked as created: after a crash in between, the node can still be
-        bootstrapped.
+        The log is marked as created only after the entry is durable, so that the next start writes
+        the entry again after a crash.
         """
         identity = self._identity
         if (
@@ -363,8 +368,9 @@ class DataDir:
         return True
 
     def check_barrier(self, recover_until: LogId) -> None:
-        """Check that the barrier can have been written after this node stopped. The engine must be
-        stopped.
+        """Check that the barrier of a wipe, `recover_until`, is later than every entry of this node.
+
+        The engine must be stopped.
 
         Raises:
             WouldLose: The log holds a later entry, so acknowledged entries might be lost.
@@ -508,7 +514,10 @@ class DataDir:
             raise Damaged(message, path=str(self.path / LOG_DIRECTORY), hint=REBUILD_NODE_HINT)
 
     def _cover_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
-        """Check that a snapshot covers the purged entries. Replace a lost one if the state machine has files."""
+        """Check that a snapshot covers the purged entries.
+
+        If the snapshot is lost but the state machine still has its files, the spare point takes the snapshot's place.
+        """
         purged = log.state().purged
         newest = snapshots.newest()
         covered = newest.last_log_id.index if newest is not None else 0

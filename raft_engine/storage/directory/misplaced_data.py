@@ -6,7 +6,7 @@ case can be detected without a record:
 
     link changed    the same path below a sibling of the directory that the link leads to
     not mounted     a line in /etc/fstab whose mount point is on the path, and nothing is mounted there
-    misspelt        another directory of the same node beside the empty one; not among temporary files
+    misspelt        another directory of the same node beside the empty one, except in a place like /tmp
 
 No file is written.
 """
@@ -47,8 +47,8 @@ def data_elsewhere(path: Path, cluster: str, node_id: NodeId, fstab: Path = _FST
 
     Args:
         path: the configured data directory, with its links unresolved.
-        is_member: the node is to rejoin its cluster, and forms no new one. A directory whose name ends with
-            `.lost` is then no sign, because the operator has given it up.
+        is_member: Whether the node is to rejoin its cluster, instead of forming a new one. A directory whose
+            name ends with `.lost` is then ignored, because the operator has given it up.
     """
     path = path.absolute()
     volume = _not_mounted(path, fstab)
@@ -69,11 +69,13 @@ def directories_beside(path: Path, cluster: str, node_id: NodeId) -> list[Path]:
 
 
 def _candidates(path: Path) -> Iterator[Path]:
+    """Yield the places where the data would be if a link on the path has changed, or the name is misspelt."""
     for link in (path, *path.parents):
         if link.is_symlink():
             yield from (sibling / path.relative_to(link) for sibling in _siblings(link.resolve()))
     with suppress(OSError):
-        if not path.parent.stat().st_mode & stat.S_ISVTX:
+        is_among_temporary_files = path.parent.stat().st_mode & stat.S_ISVTX  # the sticky bit, as on /tmp
+        if not is_among_temporary_files:
             yield from _siblings(path)
 
 
@@ -107,10 +109,10 @@ def _not_mounted(path: Path, fstab: Path) -> Path | None:
 
 
 def _is_bound(source: Path, point: Path) -> bool:
-    """Return whether a directory is mounted at another place in its own file system, which `ismount` cannot see.
+    """Return whether `source` is bind-mounted at `point`. `ismount` misses such a mount within one file system.
 
-    The list of mounts serves only if the source is hidden from this process. There, a directory that is mounted
-    on itself does not count, because systemd's sandbox does that with every writable one.
+    If `source` is hidden from this process, the kernel's list of mounts is used instead. A directory that is
+    mounted on itself does not count there, because systemd's sandbox does that with every writable directory.
     """
     with suppress(OSError):
         return source.samefile(point)

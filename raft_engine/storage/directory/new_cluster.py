@@ -53,9 +53,14 @@ format, and returns the state's size.
 class StateKind(NamedTuple):
     """A kind of state machine.
 
-    `name` is the name of the kind in backups. `as_of` returns a state with a different last entry.
-    If `build` is set, a new cluster begins with a point (a checkpoint snapshot) instead of a full
-    snapshot. `machine` says which logs the state machine may apply.
+    Attributes:
+        name: The name of the kind in backups.
+        open: Opens a state machine of this kind.
+        as_of: Takes a log id and the chunks of a state. It returns the same state, with that id as
+            its last applied entry.
+        build: Writes the state machine's own files. If it is set, a new cluster begins with those files
+            and a point (a snapshot without data) instead of a full snapshot.
+        machine: Says which logs the state machine may apply.
     """
 
     name: str

@@ -22,8 +22,8 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.identity import FILE_NAME, LOCK_NAME
 
-_OTHERS: Final = 0o077
-_OF_A_FIRST_START: Final = {LOCK_NAME, HARD_STATE_NAME, f"{HARD_STATE_NAME}.tmp", f"{FILE_NAME}.tmp"}
+_GROUP_AND_OTHER_BITS: Final = 0o077
+_FIRST_START_FILES: Final = {LOCK_NAME, HARD_STATE_NAME, f"{HARD_STATE_NAME}.tmp", f"{FILE_NAME}.tmp"}
 """Files left by an interrupted first start, before there is an identity."""
 _NOT_MADE_BY_US: Final = {errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP}
 """The errors from a parent directory that the node cannot have created, because that directory is
@@ -45,12 +45,12 @@ def prepare_directory(directory: Path, files: Files) -> None:
     if not files.exists(directory / FILE_NAME):
         _make_name_durable(directory, files)
     mode = check_private(directory, files)
-    if mode & _OTHERS:
+    if mode & _GROUP_AND_OTHER_BITS:
         try:
-            files.set_mode(directory, mode & ~_OTHERS)
+            files.set_mode(directory, mode & ~_GROUP_AND_OTHER_BITS)
         except PermissionError as error:
             raise _open_to_others(directory, mode) from error
-        if files.owner_and_mode(directory)[1] & _OTHERS:  # a file system without owners and modes
+        if files.owner_and_mode(directory)[1] & _GROUP_AND_OTHER_BITS:  # a file system without owners and modes
             raise _open_to_others(directory, mode)
         _logger.warning(
             "other users could access the data directory (mode %04o): their access was removed (%s)", mode, directory
@@ -77,9 +77,9 @@ def check_private(directory: Path, files: Files) -> int:
             f"chown -R {os.geteuid()} {quote(str(directory))}; if it is the root of a volume, "
             "use a new directory inside it",
         )
-    others = {name for name in files.names(directory) if not is_audit_file(name)} - {"lost+found"}
-    is_ours = files.exists(directory / FILE_NAME) or others <= _OF_A_FIRST_START
-    if mode & _OTHERS and not is_ours:
+    names = {name for name in files.names(directory) if not is_audit_file(name)} - {"lost+found"}
+    is_ours = files.exists(directory / FILE_NAME) or names <= _FIRST_START_FILES
+    if mode & _GROUP_AND_OTHER_BITS and not is_ours:
         raise _open_to_others(directory, mode)
     return stat.S_IMODE(mode)
 

@@ -62,8 +62,13 @@ class Replaced(msgspec.Struct, frozen=True):
 
 
 class _Plan(msgspec.Struct, frozen=True):
-    """The plan of a replacement. `parts` are the new files. `goes` is the directory for the old
-    data, or "" if there was no old data.
+    """The plan of a replacement.
+
+    Attributes:
+        comes: The directory with the new data.
+        goes: The directory for the old data, or "" if there was no old data.
+        parts: The files and directories in `comes` that are moved into place.
+        replaced: The note to store beside the old data.
     """
 
     comes: str
@@ -171,6 +176,7 @@ def remove_tree(path: Path, files: Files) -> None:
 
 
 def _finish(path: Path, plan: _Plan, files: Files) -> None:
+    """Carry out a stored plan. Each step skips what is done, and the plan is removed last, so a crash may come anywhere."""
     comes = path / plan.comes
     goes = path / plan.goes
     if plan.goes:
@@ -179,7 +185,7 @@ def _finish(path: Path, plan: _Plan, files: Files) -> None:
             files.replace(goes / REPLACED_NAME, msgspec.json.encode(plan.replaced))
     _move_old(path, plan, files)
     sync_directories(files, goes, path)  # a name is only reused after its removal is durable
-    for part in reversed(PARTS):
+    for part in reversed(PARTS):  # the identity comes last
         if files.exists(comes / part):
             files.rename(comes / part, path / part)
     sync_directories(files, comes, path)
@@ -275,14 +281,14 @@ def _written_since(path: Path, begins: LogId, files: Files) -> str:
     A snapshot counts only if the log no longer shows what the snapshot contains, because a node
     also takes snapshots of its own entries.
     """
-    shown = begins.index
+    checked_upto = begins.index  # up to here, the log has no gap and no client's write
     if files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         for entry in entries_in(path, LogIndex(begins.index + 1), files=files):
             if entry.kind == EntryKind.NORMAL:
                 return f"entry {entry.log_id}"
-            if entry.index == shown + 1:
-                shown = entry.index
+            if entry.index == checked_upto + 1:
+                checked_upto = entry.index
     for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files):
-        if meta.last_log_id.index > shown:
+        if meta.last_log_id.index > checked_upto:
             return f"a snapshot up to {meta.last_log_id}"
     return ""

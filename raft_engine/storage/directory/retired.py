@@ -69,7 +69,8 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
                 kept = None
                 if taken_over is not None and note.recovery.until > taken_over:
                     kept = _ONLY_COPY
-                    # Only the newer directories show that this directory belongs to an earlier cluster.
+                    # The newer, replaced directories must stay too. They are the only evidence that this
+                    # directory belongs to an earlier cluster, so without them it would look removable.
                     found = [_kept_if_replaced(path, newer, files) for newer in found]
             size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
             found.append(Retired(directory.name, size_bytes, reason, kept))

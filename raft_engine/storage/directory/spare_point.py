@@ -2,7 +2,8 @@
 
 A state machine on disk still has the data of a lost snapshot. But after a purge, only the snapshot
 says who the members were. So a node keeps that description beside its log too, in the format of a
-point. The start puts the point in the snapshot's place, and checks the state machine against it.
+point (a snapshot without data). The start puts the point in the snapshot's place, and checks the
+state machine against it.
 
 The file is never synced, and earlier versions do not update it. So it counts only if its checksum
 matches, and if the log continues from its entry.

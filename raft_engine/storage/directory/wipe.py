@@ -1,10 +1,16 @@
 """Moves a node's data aside while its vote is kept, and restores it.
 
-A wipe first stores its plan durably (`wipe.json`). Then the recovery marker is stored beside the
-vote, log, snapshots and state machine are moved to `retired-<time>/`, and an empty log begins.
-Finally the plan is moved to the retired data as `retired.json`, which describes an undo. The next
-start completes an interrupted wipe. The undo works in the same way. The marker comes first: from
-then on the node does not campaign, whatever is left of its log.
+The *barrier* is an entry that the leader wrote after this node had stopped. The *recovery marker*,
+which is stored beside the vote, says that the node is recovering until its log reaches the barrier.
+
+A wipe has these steps, and the next start completes an interrupted wipe:
+
+1. The plan is stored durably as `wipe.json`.
+2. The recovery marker is stored. From then on the node does not campaign, whatever is left of its log.
+3. Log, snapshots and state machine are moved to `retired-<time>/`, and an empty log begins.
+4. The plan is moved to the retired data as `retired.json`, where an undo finds it.
+
+An undo also stores its plan first, as `restore.json`, and is completed in the same way.
 
 Retired data can be restored only for the wipe that the node is recovering from. That data is
 identified by the generation of its log (`generations`).
@@ -37,7 +43,7 @@ from raft_engine.storage.files import Files, disk_errors, make_directory, sync_d
 from raft_engine.storage.generations import (
     NOTE_NAME,
     belongs,
-    named_generation,
+    ensure_generation,
     new_generation,
     read_generation,
     save_generations,
@@ -70,15 +76,15 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
     Raises:
         WouldLose: The log reaches the barrier, so a wipe could lose data.
     """
-    known = max(_readable_ends(path, files), default=None)
-    if known is not None and known >= recover_until:
+    last = max(_readable_ends(path, files), default=None)
+    if last is not None and last >= recover_until:
         raise WouldLose(
-            f"nothing was wiped: this node's log holds {entry_text(known)}, so the barrier, {entry_text(recover_until)}, "
+            f"nothing was wiped: this node's log holds {entry_text(last)}, so the barrier, {entry_text(recover_until)}, "
             "was made before the node stopped, or is another cluster's",
             path=str(path),
             hint="keep the node stopped, have the leader write a new barrier, and wipe with the new barrier",
         )
-    return known
+    return last
 
 
 def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
@@ -94,7 +100,7 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
         begun = _interrupted_wipe(path, files)
         if begun is None:
             finish_interrupted(path, files)
-            begun = _wipe_before_anything_came(path, files)
+            begun = _last_wipe_if_still_empty(path, files)
             if begun is not None and recover_until <= begun.recovery.until:
                 return begun.retired
         plan = begun or _new_wipe(path, files)
@@ -149,7 +155,7 @@ def finish_interrupted(path: Path, files: Files) -> None:
             _finish_wipe(path, wipe_plan, files)
         restore_plan = load_plan(path / RESTORE_NAME, Restore, files)
         if restore_plan is not None:
-            if not restore_plan.generation:
+            if not restore_plan.generation:  # a version without generations began the undo
                 restore_plan = msgspec.structs.replace(restore_plan, generation=new_generation(files))
                 files.replace(path / RESTORE_NAME, msgspec.json.encode(restore_plan))
             _finish_restore(path, restore_plan, files)
@@ -161,14 +167,14 @@ def finish_interrupted(path: Path, files: Files) -> None:
 
 def _new_wipe(path: Path, files: Files) -> Wipe:
     """Return the plan of a wipe; the caller sets its barrier."""
-    hard_state, stored = _kept(path, files)
+    hard_state, stored = _read_stored(path, files)
     retires = ""
     retired_before = stored.retired
     if files.exists(path / LOG_DIRECTORY):
-        found = read_generation(path, files)
-        if belongs(found, stored):
-            retires = found or new_generation(files)
-        if stored.retired and found == stored.retired:  # the log was moved back by hand
+        generation = read_generation(path, files)
+        if belongs(generation, stored):
+            retires = generation or new_generation(files)
+        if stored.retired and generation == stored.retired:  # the log was moved back by hand
             retired_before = stored.generation
     return Wipe(
         retired=new_name(path, files),
@@ -181,37 +187,42 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
 
 
 def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
+    """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
     retired = path / plan.retired
-    aside = retired if files.exists(retired / LOG_DIRECTORY) else path
-    if plan.retires and read_generation(aside, files) != plan.generation:
-        write_generation(aside, plan.retires, files)
+    # The old log gets its generation first, so that it matches `retired` as soon as that is stored with the vote.
+    old_log_parent = retired if files.exists(retired / LOG_DIRECTORY) else path
+    if plan.retires and read_generation(old_log_parent, files) != plan.generation:
+        write_generation(old_log_parent, plan.retires, files)
     _save(path, plan.recovery, Generations(plan.generation, plan.retires), files)
     make_directory(retired, files)
     for part in PARTS:
-        is_fresh = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
-        if files.exists(path / part) and not files.exists(retired / part) and not is_fresh:
+        is_new_log = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
+        if files.exists(path / part) and not files.exists(retired / part) and not is_new_log:
             files.rename(path / part, retired / part)
     files.fsync_dir(retired)
     files.fsync_dir(path)
     write_generation(path, plan.generation, files)
-    SegmentLog(path, files=files, prepare_ahead=False).close()
+    SegmentLog(path, files=files, prepare_ahead=False).close()  # creates the empty log
     files.rename(path / WIPE_NAME, retired / NOTE_NAME)
     files.fsync_dir(retired)
     files.fsync_dir(path)
 
 
 def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
-    """Return the plan of a wipe that has begun. If a version without generations began the wipe,
-    add generations to the plan.
+    """Return the plan of a wipe that has begun, or None.
+
+    A plan from a version without generations is rewritten with generations. It is deleted instead if
+    it only describes a wipe that was completed.
     """
     plan = load_plan(path / WIPE_NAME, Wipe, files)
     if plan is None or plan.generation:
         return plan
-    hard_state, stored = _kept(path, files)
+    hard_state, stored = _read_stored(path, files)
     is_retired = files.exists(path / plan.retired)
     if stored.generation or (is_retired and hard_state.recovery is None):
-        # That version created the directory after storing the marker. So this wipe was complete,
-        # and its data was moved back by hand.
+        # This wipe was completed, and its `wipe.json` was moved back by hand with the data. An
+        # interrupted wipe would have left no generation beside the vote. It would also have left a marker
+        # if the retired directory exists, because that version stored the marker first.
         if not stored.generation:
             save_generations(path, files, generation=new_generation(files))
         files.unlink(path / WIPE_NAME)
@@ -225,9 +236,9 @@ def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
     return plan
 
 
-def _wipe_before_anything_came(path: Path, files: Files) -> Wipe | None:
+def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
     """Return the last wipe if the node has received nothing since, otherwise None."""
-    hard_state, stored = _kept(path, files)
+    hard_state, stored = _read_stored(path, files)
     if hard_state.recovery is None or not stored.generation or files.names(path / SNAPSHOT_DIRECTORY):
         return None
     with suppress(StorageError, FileNotFoundError):
@@ -246,7 +257,7 @@ def _name_older_wipes(path: Path, files: Files) -> None:
     names = [name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)]
     if not names or not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         return
-    hard_state, stored = _kept(path, files)
+    hard_state, stored = _read_stored(path, files)
     if stored.generation:
         return
     retired = ""
@@ -257,26 +268,28 @@ def _name_older_wipes(path: Path, files: Files) -> None:
         # it is unknown whether a damaged log continued beyond the barrier
         with suppress(StorageError):
             if last_log_id(path, files).index <= newest.recovery.until.index:
-                retired = named_generation(path / newest.retired, files)
-    save_generations(path, files, generation=named_generation(path, files), retired=retired)
+                retired = ensure_generation(path / newest.retired, files)
+    save_generations(path, files, generation=ensure_generation(path, files), retired=retired)
 
 
 # --- the steps of an undo -------------------------------------------------------------------------
 
 
 def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
+    """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
     retired = path / plan.retired
     aside = path / plan.aside
     if not files.exists(aside / NOTE_NAME):
         make_directory(aside, files)
-        present = _kept(path, files)[0].recovery
-        note = Wipe(plan.aside, present or Recovery(BEFORE_LOG, "undone"), present)
+        hard_state, _stored = _read_stored(path, files)
+        marker = hard_state.recovery
+        note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
         files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
     for part in PARTS:
         # A part belongs to the current data if the retired part has not been moved back yet, or
         # never existed.
-        is_present = files.exists(retired / part) or part not in plan.parts
-        if is_present and files.exists(path / part):
+        is_current_data = files.exists(retired / part) or part not in plan.parts
+        if is_current_data and files.exists(path / part):
             files.rename(path / part, aside / part)
     sync_directories(files, aside, path)  # a name is only reused after its removal is durable
     for part in plan.parts:
@@ -297,7 +310,7 @@ def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
 def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
     if is_name(name) and files.is_directory(path / name) and files.exists(path / name / LOG_DIRECTORY / MARKS_NAME):
         return
-    stored = _kept(path, files)[1]
+    _hard_state, stored = _read_stored(path, files)
     if stored.retired and read_generation(path, files) == stored.retired:
         hint = "start the node: it continues with that log, and recovers until it holds the barrier"
         raise StorageError("the retired data was moved back already: its log is in place", path=str(path), hint=hint)
@@ -312,15 +325,15 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
     An undo is possible until the node has acknowledged an entry beyond its barrier, and only with
     the data of the last wipe.
     """
-    hard_state, stored = _kept(path, files)
+    hard_state, stored = _read_stored(path, files)
     if hard_state.recovery is None or not stored.retired:
         raise WouldLose(
             f"the node has continued since it was wiped ({_end_of_log(path, files)}): entries that it acknowledged would be lost",
             path=str(path),
             hint="a rollback is no longer possible: let the node catch up",
         )
-    found = read_generation(path / name, files)
-    if found != stored.retired:
+    generation = read_generation(path / name, files)
+    if generation != stored.retired:
         last = _last_retired(path, stored, files)
         where = f"in {last}" if last else "no longer there"
         raise WouldLose(
@@ -330,10 +343,12 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
             hint="restore that directory, or let the node catch up" if last else "let the node catch up",
         )
     _check_is_complete(path / name, files)
-    note = next((note for note in notes_in(path, files) if note.retired == name and note.retires in {found, ""}), None)
-    # The state before the wipe is unknown, or belongs to several wipes.
+    notes = (note for note in notes_in(path, files) if note.retired == name and note.retires in {generation, ""})
+    note = next(notes, None)
     if note is None or note.recovery != hard_state.recovery:
-        return Wipe(name, hard_state.recovery, hard_state.recovery)
+        # The marker from before the wipe is unknown, or another wipe has followed. So the undo keeps
+        # the present marker, and the node goes on recovering.
+        return Wipe(retired=name, recovery=hard_state.recovery, before=hard_state.recovery)
     return note
 
 
@@ -375,7 +390,7 @@ def _end_of_log(path: Path, files: Files) -> str:
 # --- shared helpers -------------------------------------------------------------------------------
 
 
-def _kept(path: Path, files: Files) -> tuple[HardState, Generations]:
+def _read_stored(path: Path, files: Files) -> tuple[HardState, Generations]:
     return read_hard_state(path, files)[0], read_generations(path, files)
 
 

@@ -56,6 +56,8 @@ class Wipe(msgspec.Struct, frozen=True):
     """The plan of a wipe.
 
     Attributes:
+        retired: The name of the directory to which the data is moved.
+        recovery: The recovery marker after the wipe.
         before: The recovery marker before the wipe, which an undo restores.
         generation: The generation of the new log, or "" if a version without generations began the
             wipe.

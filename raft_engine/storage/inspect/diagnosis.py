@@ -129,7 +129,7 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
         membership: The newest membership that the directory is known to hold, if there is one.
     """
     kinds = {Kind(problem["kind"]) for problem in problems}
-    parts = {problem["part"] for problem in problems}
+    parts = {Part(problem["part"]) for problem in problems}
     node = str(node_id) if node_id is not None else "NODE"
     commands = _commands_for(directory)
     if Kind.UNREADABLE in kinds:
@@ -139,7 +139,7 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
         ]
     if Kind.NEWER_FORMAT in kinds:
         return ["install the version that wrote this directory, or a later one"]
-    if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE.value}:
+    if kinds == {Kind.REBUILDABLE} and parts == {Part.STATE_MACHINE}:
         return [
             f"stop the node, then: {commands.move_state_machine}",
             "start it: the state machine is rebuilt from the full snapshot and the log",
@@ -149,7 +149,7 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
     save_keys = f"save the intact keys: {backup}"
     restore_keys = f"then restore that or an earlier backup: {new_cluster}"
     if membership is not None and _cannot_rejoin(node_id, membership):
-        if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT.value}:
+        if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT}:
             return [
                 f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"
             ]
@@ -166,14 +166,14 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
             f"start the node with an empty directory: {commands.start}",
             f"raftctl rejoin-node {node}",
         ]
-    if Kind.LOST_ENTRIES not in kinds:
+    if Kind.LOST_ENTRIES not in kinds:  # only rebuildable parts are damaged
         return [f"with the node running: raftctl rejoin-node {node}"]
     steps = [
         "the vote is intact, and the node gets the rest from the other nodes:",
         f"start the process with its engine stopped: {commands.start_stopped}",
         f"raftctl rejoin-node {node}",
     ]
-    if Part.STATE_MACHINE.value in parts:
+    if Part.STATE_MACHINE in parts:
         steps += [f"if no other node has the data, {save_keys}", restore_keys]
     return steps
 

@@ -88,7 +88,7 @@ Report = dict[str, Any]
 T = TypeVar("T")
 _NEAR_MAX: Final = 3
 _LOOKED_AT_MAX: Final = 1000
-_OURS: Final = frozenset(
+_NODE_FILES: Final = frozenset(
     {
         LOCK_NAME,
         IDENTITY_NAME,
@@ -102,9 +102,9 @@ _OURS: Final = frozenset(
     }
 )
 
-_OF_A_STORE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
+_SQLITE_SIDE_FILE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
 """The names of the files that SQLite leaves beside the database of the key-value store."""
-_OF_A_LOG: Final = re.compile(
+_LOG_FILE: Final = re.compile(
     rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX}|{OLD_SUFFIX})".replace(".", r"\.")
 )
 
@@ -175,7 +175,7 @@ def log_problems(path: Path) -> list[str]:
     return [problem["message"] for problem in inspection.problems]
 
 
-class _Sealed(NamedTuple):
+class _FullSegment(NamedTuple):
     """A segment that is followed by another segment."""
 
     path: Path
@@ -195,8 +195,11 @@ class _ReadSegments(NamedTuple):
 
 
 class _Inspection:
-    """One inspection of a directory. `problems` collects errors, and `notes` collects other facts
-    worth knowing.
+    """One inspection of a directory.
+
+    Each public method inspects one part, and adds errors to `problems` and other facts worth knowing
+    to `notes`. Later parts are compared with what was read before, so the order matters: identity,
+    hard state, log, snapshots, state machine.
     """
 
     def __init__(self, path: Path, progress: Progress) -> None:
@@ -207,10 +210,11 @@ class _Inspection:
         self._progress = progress
         self._files = Files()
         self._is_retired = holds_retired_data(path.resolve(), self._files)
-        self._knows_vote = False
+        self._is_vote_readable = False
         self._log: LogState | None = None
-        self._newest: SnapshotMeta | None = None
-        self._logged: Sequence[StoredMembership] = ()
+        """The log, if all of its segments could be read."""
+        self._newest_snapshot: SnapshotMeta | None = None
+        self._log_memberships: Sequence[StoredMembership] = ()
         """The memberships in the readable part of the log."""
 
     def stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
@@ -252,7 +256,9 @@ class _Inspection:
             )
         elif (self._path / INCOMING_NAME).exists():
             self.notes.append(f"{INCOMING_NAME}: a new cluster's data was not completed; the next start removes it")
-        self._note_strays(self._path, lambda name: name in {*_OURS, INCOMING_NAME} or self._is_aside(self._path / name))
+        self._note_strays(
+            self._path, lambda name: name in {*_NODE_FILES, INCOMING_NAME} or self._is_aside(self._path / name)
+        )
 
     def _is_aside(self, directory: Path) -> bool:
         return holds_retired_data(directory, self._files) or is_replaced(directory, self._files)
@@ -262,7 +268,7 @@ class _Inspection:
         misplaced.
         """
         names = self._files.names(directory) if directory.is_dir() else ()
-        unknown = [name for name in names if not (is_ours(name) or _is_passing(name) or is_audit_file(name))]
+        unknown = [name for name in names if not (is_ours(name) or _is_temporary(name) or is_audit_file(name))]
         if unknown:
             where = f"{directory.name}/" if directory != self._path else ""
             self.notes.append(f"not part of a data directory: {', '.join(where + name for name in unknown)}")
@@ -298,7 +304,7 @@ class _Inspection:
         if self._is_retired:
             return None
         hard_state, is_whole = read_hard_state(self._path, self._files)
-        self._knows_vote = True
+        self._is_vote_readable = True
         if not is_whole:
             self.notes.append(f"one of the two copies in {HARD_STATE_NAME} is not valid; the next start repairs it")
         vote = hard_state.vote
@@ -310,13 +316,13 @@ class _Inspection:
 
     def log(self) -> Report | None:
         directory = self._path / LOG_DIRECTORY
-        self._note_strays(directory, lambda name: name in {"kind", POINT_NAME} or _OF_A_LOG.fullmatch(name) is not None)
+        self._note_strays(directory, lambda name: name in {"kind", POINT_NAME} or _LOG_FILE.fullmatch(name) is not None)
         if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
             self._check_never_created(directory)
             return None
         marks = read_marks(self._path, self._files)
-        found = segment_paths(directory, self._files)
-        paths = [found[first] for first in sorted(found) if first <= marks.newest]
+        on_disk = segment_paths(directory, self._files)
+        paths = [on_disk[first] for first in sorted(on_disk) if first <= marks.newest]
         self._inspect(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
         self._log = None
         segments, outline, last, is_complete = self._segments(paths, marks)
@@ -324,9 +330,9 @@ class _Inspection:
             self._inspect(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
             self._log = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
         outline.forget_upto(marks.purged.index)
-        self._logged = outline.memberships
+        self._log_memberships = outline.memberships
         self._inspect(Part.LOG, directory, partial(self._noted_damage, directory, paths))
-        if self._knows_vote:
+        if self._is_vote_readable:
             self._check_belongs_to_vote(directory)
         return {
             "purged": log_id_report(marks.purged),
@@ -345,7 +351,7 @@ class _Inspection:
         outline = Outline(LogIndex(0))
         last = marks.purged
         reports: list[Report] = []
-        sealed: _Sealed | None = None
+        previous_segment: _FullSegment | None = None
         for path in paths:
             data = self._files.read_whole(path)
             previous = last if reports else None
@@ -353,45 +359,48 @@ class _Inspection:
             loaded = self._inspect(Part.LOG, path, load)
             self._progress(len(data), path.name)
             is_sound = loaded is not None
-            if loaded is None and self.problems[-1]["record"] is not None:
+            if loaded is None and self.problems[-1]["record"] is not None:  # the records before that one are readable
                 loaded = salvaged(data, path)
             if loaded is not None:
                 header, scan = loaded
                 last = scan.last
                 outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
                 reports.append(self._segment(path, header.first_index, scan, len(data), is_sound=is_sound))
-                if sealed is not None:
-                    reports[-2]["index"] = self._index(sealed, header)
-                sealed = _Sealed(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
+                if previous_segment is not None:  # its index can be checked only with the header of this segment
+                    reports[-2]["index"] = self._index(previous_segment, header)
+                previous_segment = _FullSegment(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
             if not is_sound:
                 return _ReadSegments(reports, outline, last, is_complete=False)
         return _ReadSegments(reports, outline, last, is_complete=True)
 
     def _check_belongs_to_vote(self, directory: Path) -> None:
-        """Check the vote first, because a wrong vote makes an intact log look foreign."""
-        known = len(self.problems)
+        """Check that the vote and the log belong together.
+
+        The log's generation is checked only if the vote is right, because a wrong vote makes an intact log look foreign.
+        """
+        problem_count = len(self.problems)
         if (identity := self.found_identity) is not None:
             check = partial(check_vote, self._path, identity.incarnation, self._files)
             self._inspect(Part.HARD_STATE, self._path / HARD_STATE_NAME, check)
-        if len(self.problems) == known:
+        if len(self.problems) == problem_count:
             self._inspect(Part.LOG, directory, partial(check_generation, self._path, self._files))
 
     def snapshots(self) -> list[Report]:
         directory = self._path / SNAPSHOT_DIRECTORY
         self._note_strays(directory, lambda name: name.endswith((SNAPSHOT_SUFFIX, RECEIVED_SUFFIX)))
-        self._newest = None
+        self._newest_snapshot = None
         paths = sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
         inspected = [self._inspect(Part.SNAPSHOT, path, partial(self._snapshot, path)) for path in paths]
         reports = [report for report in inspected if report is not None]
         purged = self._log.purged if self._log is not None else BEFORE_LOG
-        covered = self._newest.last_log_id.index if self._newest is not None else 0
+        covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
         if self._log is None or purged.index <= covered:
             return reports
         point = read_spare_point(self._path, self._files, self._log)
         is_unreadable = len(reports) < len(paths)
         if point is not None and has_state_files(self._path, self._files) and not is_unreadable:
             self.notes.append("the newest snapshot is missing; the next start makes it again from the state machine")
-            self._newest = point
+            self._newest_snapshot = point
             reports.append(_snapshot_report(point, is_whole=True))
         else:
             message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
@@ -399,11 +408,13 @@ class _Inspection:
         return reports
 
     def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
-        """Add the report on the state machine, and check that the state machine matches the log and
-        the snapshots.
+        """Add the state machine's problems, and check that it matches the log and the snapshots.
 
-        Return False if the state machine lacks the data of a point, because no other file has that
-        data.
+        `report` gets the field `is_salvageable`, which says whether its intact keys may be saved.
+
+        Returns:
+            False if the newest snapshot is a point (it has no data of its own), and the state machine
+            lacks that data too.
         """
         point = self._point()
         is_trusted = self._is_trusted(report or {}, point)
@@ -414,10 +425,9 @@ class _Inspection:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
             self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
         has_data = point is None or (is_trusted and not problems)
-        # The files of an application cannot be read, and a running node may have advanced since the
-        # report.
-        is_known = report is not None or not self.application_files()
-        is_comparable = has_data and is_known
+        # `applied` is unknown for the files of an application, and may be outdated if the node is running.
+        is_applied_known = report is not None or not self.application_files()
+        is_comparable = has_data and is_applied_known
         if point is not None and is_comparable and applied < point and holder_of(self._path) is None:
             self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
             has_data = False
@@ -425,7 +435,11 @@ class _Inspection:
         return has_data
 
     def _is_trusted(self, report: Report, point: LogId | None) -> bool:
-        """Return False, and add the problem, if even data that pass their checksums are not this cluster's."""
+        """Return whether the state machine's data may be used where its checksums match.
+
+        It may not if it belongs to another cluster, or was found to differ from that of the other nodes.
+        The findings are added to the problems and notes, and the report of foreign data loses its `applied`.
+        """
         directory = self._path / STATE_MACHINE_DIRECTORY
         identity = self.found_identity
         note = read_state_note(directory)
@@ -452,14 +466,14 @@ class _Inspection:
     def _is_unknown_member(self) -> bool:
         """Return whether the log and the snapshot name members, but never the node of the identity."""
         identity = self.found_identity
-        known = self._memberships()
+        memberships = self._memberships()
         me = None if identity is None else PeerId(identity.node_id, identity.incarnation)
-        return bool(known) and all(me not in stored.membership.members() for stored in known)
+        return bool(memberships) and all(me not in stored.membership.members() for stored in memberships)
 
     def _memberships(self) -> list[StoredMembership]:
-        if self._newest is None:
-            return list(self._logged)
-        return [*self._logged, self._newest.membership]
+        if self._newest_snapshot is None:
+            return list(self._log_memberships)
+        return [*self._log_memberships, self._newest_snapshot.membership]
 
     def membership(self) -> Membership | None:
         """Return the newest membership in the log and the snapshots, if any can be read."""
@@ -469,7 +483,9 @@ class _Inspection:
     def application_files(self) -> list[str]:
         """Return the names in the state machine's directory that the engine did not put there."""
         names = self._files.names(self._path / STATE_MACHINE_DIRECTORY)
-        return [name for name in names if not (name in ENGINE_FILES or _is_passing(name) or _OF_A_STORE.fullmatch(name))]
+        return [
+            name for name in names if not (name in ENGINE_FILES or _is_temporary(name) or _SQLITE_SIDE_FILE.fullmatch(name))
+        ]
 
     def served_class(self) -> str | None:
         """Return the value of `serve --state-machine` at the last start, if there was one and it is readable."""
@@ -480,26 +496,30 @@ class _Inspection:
         return name if re.fullmatch(r"[\w.:]+", name) else None
 
     def _point(self) -> LogId | None:
-        """Return the entry that the state machine must have, if the newest snapshot is a point."""
-        if self._newest is None or not self._newest.is_point:
+        """Return the entry that the state machine must have, if the newest snapshot is a point.
+
+        If a leader's database still waits for its installation, add a note and return None.
+        """
+        if self._newest_snapshot is None or not self._newest_snapshot.is_point:
             return None
-        if received_path(self._path / SNAPSHOT_DIRECTORY, self._newest).exists():
+        if received_path(self._path / SNAPSHOT_DIRECTORY, self._newest_snapshot).exists():
             self.notes.append("the installation of a leader's database was interrupted; the next start finishes it")
             return None
-        return self._newest.last_log_id
+        return self._newest_snapshot.last_log_id
 
-    def _check_continued(self, own: LogId) -> None:
+    def _check_continued(self, machine_end: LogId) -> None:
+        """Check that the log continues where the state machine or the newest snapshot ends, as a start would."""
         if self._log is None or self._is_retired:
             return
-        snapshot_end = self._newest.last_log_id if self._newest is not None else BEFORE_LOG
-        found = self._log
-        if not continues(found, snapshot_end):
+        snapshot_end = self._newest_snapshot.last_log_id if self._newest_snapshot is not None else BEFORE_LOG
+        log = self._log
+        if not continues(log, snapshot_end):
             self.notes.append(
                 f"the log does not reach the end of the newest snapshot ({snapshot_end}); the next start resets it"
             )
-            found = LogState(purged=snapshot_end, last=snapshot_end)
-        applied = max(own, snapshot_end)
-        self._inspect(Part.LOG, self._path, lambda: check_agreement(found, applied, str(self._path)))
+            log = LogState(purged=snapshot_end, last=snapshot_end)
+        applied = max(machine_end, snapshot_end)
+        self._inspect(Part.LOG, self._path, lambda: check_agreement(log, applied, str(self._path)))
 
     def retired(self) -> list[Report]:
         reports: list[Report] = []
@@ -553,8 +573,8 @@ class _Inspection:
                 return data
 
             meta = read_own_meta(read_at, size, path, self._files)
-            if self._newest is None or meta.last_log_id > self._newest.last_log_id:
-                self._newest = meta
+            if self._newest_snapshot is None or meta.last_log_id > self._newest_snapshot.last_log_id:
+                self._newest_snapshot = meta
             whole = True
             try:
                 if not meta.is_point:
@@ -580,18 +600,16 @@ class _Inspection:
             "index": None,
         }
 
-    def _index(self, sealed: _Sealed, following: SegmentHeader) -> str:
-        """Return whether the next start can use the index of a segment. A missing or wrong index
-        loses no data.
-        """
-        found = read_index(self._files, sealed.path, sealed.size)
-        if found is None:
+    def _index(self, full: _FullSegment, following: SegmentHeader) -> str:
+        """Return the state of a segment's index: "valid", "absent" or "wrong". None of them loses data."""
+        stored = read_index(self._files, full.path, full.size)
+        if stored is None:
             return "absent"
-        right = make_index(sealed.header, sealed.scan, following.salt, sealed.content_crc)
-        if found == right and read_table(self._files, sealed.path, found) is not None:
+        expected = make_index(full.header, full.scan, following.salt, full.content_crc)
+        if stored == expected and read_table(self._files, full.path, stored) is not None:
             return "valid"
         self.notes.append(
-            f"{index_path(sealed.path).name} does not match its segment; remove it while the node is stopped, "
+            f"{index_path(full.path).name} does not match its segment; remove it while the node is stopped, "
             "and the next start rebuilds it"
         )
         return "wrong"
@@ -610,7 +628,7 @@ class _Inspection:
         self.problems.append(problem_of(error, part, kind))
 
 
-def _is_passing(name: str) -> bool:
+def _is_temporary(name: str) -> bool:
     """Return whether this is the name of a temporary file."""
     return name.endswith(".tmp")
 

@@ -4,9 +4,9 @@ The marks durably list which segments must exist. If a segment is missing or doe
 previous segment, or if durable records are altered, acknowledged entries are lost and the log must
 not be used.
 
-If a segment and the marks have different owners, one of the two files comes from another data
-directory, and the node does not start. Releases before 0.4 leave the owner at 0, which matches every
-owner.
+The *owner* is a random number that the marks and all segments of one log share. If a segment and the
+marks have different owners, one of the two files comes from another data directory, and the node does
+not start. Releases before 0.4 leave the owner at 0, which matches every owner.
 
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
@@ -46,8 +46,9 @@ class Marks(msgspec.Struct, frozen=True):
     """What the log records about itself outside its segments.
 
     Attributes:
-        newest: The first index of the newest segment, or 0.
-        truncate_after: A truncation in progress.
+        purged: The last purged entry.
+        newest: The first index of the newest segment, or 0 if there is no segment.
+        truncate_after: While a truncation is in progress, the index of the last entry that stays.
         durable: The last entry that was durable when the marks were written. The marks are also
             written when the log is closed. Seals record this too, but the last seal may share its
             sector with the last record.

@@ -11,9 +11,13 @@ invalid record means:
     no seal does                        a crash interrupted the last batch, which was never acknowledged: drop it
 
 Searching for a later valid record instead would report corruption when a power failure kept the
-second page of the last batch and lost the first. In version 2 a record is accepted only if its
-batch is complete according to its seal, or if seals or marks say that it was durable: anything else
-may be an older entry. The second condition is needed because a truncation may cut a batch.
+second page of the last batch and lost the first.
+
+A segment of version 2 reuses the file of a purged segment, so a valid record in it may be left over
+from that earlier use. There, a record is accepted only in two cases: its whole batch matches the batch's
+seal, or seals or marks say that the record was durable. The second case is needed because a truncation
+may cut a batch.
+
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
 
@@ -88,8 +92,12 @@ class Problem(msgspec.Struct, frozen=True):
 class Scan(msgspec.Struct):
     """The content of a segment: its valid records, up to the end or to the first problem.
 
-    `end` is the position of the next write, `data_end` the start of the zeros. Bytes before
-    `durable` were durable according to a seal.
+    Attributes:
+        offsets: Where each valid record begins.
+        last: The last valid entry, or the entry before the segment if there is none.
+        end: Where the last valid record ends. The next write goes there.
+        data_end: Where the written data ends, including seals and an incomplete write.
+        durable: The bytes before this position were durable, according to a seal.
     """
 
     offsets: array[int]
@@ -158,29 +166,37 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     """
     seals = header.seals
     is_reused = header.is_reused
-    scan = Scan(array("I"), header.previous, [], [], SEGMENT_HEADER_BYTES, len(data) if is_reused else _data_end(data))
+    scan = Scan(
+        offsets=array("I"),
+        last=header.previous,
+        runs=[],
+        memberships=[],
+        end=SEGMENT_HEADER_BYTES,
+        data_end=len(data) if is_reused else _data_end(data),  # a reused file does not end with zeros
+    )
     offset = SEGMENT_HEADER_BYTES
     index = int(header.first_index)
     data_end = scan.data_end
-    believed_until = offset if is_reused else data_end  # a record before this offset is not from an earlier use
+    fresh_until = offset if is_reused else data_end  # a record before this offset is not from an earlier use
     written = offset  # the end of the last batch that a seal announces
     batch = 0  # the size of the announced batch, until its first record is read
     run = (-1, -1)  # the term and the leader of the last record
     term_min = header.previous.term
-    last_index = index + len(data) if upto is None else upto
+    last_index = index + len(data) if upto is None else upto  # without `upto`, a limit that is never reached
     last_header_at = len(data) - HEADER_BYTES
+    # These names are looked up once, outside the loop.
     view = memoryview(data)
     unpack = HEADER.unpack_from
     crc32 = zlib.crc32
     add_offset = scan.offsets.append
     seal_mark = seals.mark
-    reason = ""
+    reason = ""  # why the data at `offset` is invalid, if the loop ends for that
     while offset < data_end and index <= last_index:
         if offset <= last_header_at:
-            length, crc, version, kind, _reserved, term, node_id, found = unpack(data, offset)
+            length, crc, version, kind, _reserved, term, node_id, record_index = unpack(data, offset)
         else:
             length = seal_mark  # only a seal fits into the rest of the file
-            crc = version = kind = term = node_id = found = 0
+            crc = version = kind = term = node_id = record_index = 0
         if length == seal_mark:
             seal = seals.at(data, offset)
             if seal is not None:
@@ -189,15 +205,17 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 written = offset + seal.batch_bytes
                 batch = seal.batch_bytes
                 if batch and seals.is_whole(data, offset, seal):
-                    believed_until = written
+                    fresh_until = written
                 continue
-        if offset >= believed_until and index > durable_upto:
-            behind = seals.behind(data, offset)
-            written = max(written, behind.written)
-            if behind.durable <= offset:
+        if offset >= fresh_until and index > durable_upto:
+            # These bytes may be left from the file's earlier use. They count only if a later seal
+            # says that they were durable. Otherwise the segment's records end here.
+            later_seals = seals.after(data, offset)
+            written = max(written, later_seals.written)
+            if later_seals.durable <= offset:
                 reason = "the batch was cut short" if batch else ""
                 break
-            believed_until = behind.durable
+            fresh_until = later_seals.durable
         if offset > last_header_at:
             reason = "the record is cut short"
             break
@@ -212,10 +230,10 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 reason = f"invalid record version {version}"
                 break
             raise NewerFormat(f"record version {version} at byte {offset} is newer than this program knows", path=path)
-        if found != index or term < term_min:
-            reason = f"expected index {index}, found entry T{term}-N{node_id}.{found}"
+        if record_index != index or term < term_min:
+            reason = f"expected index {index}, found entry T{term}-N{node_id}.{record_index}"
             break
-        if kind >= _MEMBERSHIP:
+        if kind >= _MEMBERSHIP:  # one comparison for both rare cases
             if kind > _MEMBERSHIP:
                 reason = f"unknown entry kind {kind}"
                 break
@@ -234,12 +252,12 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
         offset += length
         index += 1
         scan.end = offset
-    if run[0] >= 0:
-        scan.last = LogId(Term(run[0]), NodeId(run[1]), LogIndex(index - 1))
+    if scan.runs:
+        scan.last = LogId(scan.runs[-1].term, scan.runs[-1].node_id, LogIndex(index - 1))
     if is_reused:
         scan.data_end = min(len(data), max(written, scan.end))
     if reason:
-        scan.problem = Problem(reason, offset, LogIndex(index), is_rot=seals.behind(data, offset).durable > offset)
+        scan.problem = Problem(reason, offset, LogIndex(index), is_rot=seals.after(data, offset).durable > offset)
     return scan
 
 

@@ -6,14 +6,13 @@
 
 An index is stored beside its segment, and written when the next segment has begun. An index is
 derived data: it is never synced, its errors are not fatal, and it can be rebuilt from the records.
-An index is used only for exactly this segment followed by exactly the same next segment. Both
-segments have random salts, so after a truncation and new writes the index no longer matches. When a
-record is read, its own checksum decides; `content_crc` shows whether any byte of the segment has
-changed. The summary is what etcd and LevelDB rebuild at each start, and the table is a dense form
-of Kafka's offset index.
 
-A node trusts the index only if the header, the size, the last entry and the next segment's salt match
-the files.
+An index is used only if the segment's header, size and last entry, and the next segment's salt, match
+the files. Salts are random, so after a truncation and new writes the index no longer matches. When a
+record is read, its own checksum decides; `content_crc` shows whether any byte of the segment has changed.
+
+The summary is what etcd and LevelDB rebuild at each start, and the table is a dense form of Kafka's
+offset index.
 """
 
 from __future__ import annotations
@@ -92,19 +91,17 @@ def index_path(segment: Path) -> Path:
     return segment.with_suffix(INDEX_SUFFIX)
 
 
-def make_index(header: SegmentHeader, found: Scan, next_salt: int, content_crc: int) -> SegmentIndex:
-    """Return the index of a segment with the records `found`. `next_salt` is the salt of the next
-    segment.
-    """
+def make_index(header: SegmentHeader, scan: Scan, next_salt: int, content_crc: int) -> SegmentIndex:
+    """Return the index of a segment with the records in `scan`. `next_salt` is the salt of the next segment."""
     return SegmentIndex(
         header=header,
-        last=found.last,
-        end=found.end,
+        last=scan.last,
+        end=scan.end,
         next_salt=next_salt,
-        table_crc=zlib.crc32(_to_bytes(found.offsets)),
+        table_crc=zlib.crc32(_to_bytes(scan.offsets)),
         content_crc=content_crc,
-        runs=tuple(found.runs),
-        memberships=tuple(found.memberships),
+        runs=tuple(scan.runs),
+        memberships=tuple(scan.memberships),
     )
 
 

@@ -25,14 +25,14 @@ class IndexWriter:
     writer.
 
     Args:
-        beside: Whether to write in the background. With False, everything runs in the caller's
+        in_background: Whether to write in the background. With False, everything runs in the caller's
             thread.
     """
 
-    def __init__(self, files: Files, reader: SegmentReader, *, beside: bool) -> None:
+    def __init__(self, files: Files, reader: SegmentReader, *, in_background: bool) -> None:
         self._files = files
         self._reader = reader
-        self._beside = beside
+        self._in_background = in_background
         self._thread: threading.Thread | None = None
 
     def begin(self, segment: Segment, index: SegmentIndex, descriptor: int, offsets: array[int]) -> None:
@@ -40,7 +40,7 @@ class IndexWriter:
         closed afterwards.
         """
         self.wait()
-        if not self._beside:
+        if not self._in_background:
             self._write(segment, index, descriptor, offsets)
             return
         self._thread = threading.Thread(

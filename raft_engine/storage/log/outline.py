@@ -29,7 +29,7 @@ def memberships_in(entries: Sequence[Entry]) -> list[StoredMembership]:
 
 
 class Outline:
-    """Runs and memberships of the live log up to entry `upto`."""
+    """The runs and memberships of the unpurged log, up to entry `upto`. A run is a sequence of entries from one leader."""
 
     def __init__(self, upto: LogIndex) -> None:
         self.upto = upto

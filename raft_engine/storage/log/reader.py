@@ -1,7 +1,8 @@
 """Reads any range of a log while its writer continues.
 
-The log need not be in memory. The tables with the positions of records in full segments are read
-from their indexes on demand, and the last few are kept. Every record is verified when it is read.
+The log need not be in memory. A segment's *table* says where each of its records begins. The tables of
+full segments are read from their indexes on demand, and the last few are kept. Every record is verified
+when it is read.
 
 Rules:
 - A reader opens the file itself, so the segment may be removed meanwhile.
@@ -49,7 +50,7 @@ class SegmentReader:
         self._segments = segments
         self._files = files
         self._changes = 0  # rises when entries are removed, which invalidates reads in progress
-        # full segments whose table is in memory
+        # the full segments whose table is in memory, the least recently used first
         self._tables: OrderedDict[Segment, None] = OrderedDict()
 
     def read(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
@@ -76,12 +77,12 @@ class SegmentReader:
             StorageFailed: The disk failed.
         """
         with self.lock:
-            sealed = [
+            unverified = [
                 (segment, segment.index)
                 for segment in self._segments
                 if segment.index is not None and not segment.is_verified
             ]
-        for segment, index in sealed:
+        for segment, index in unverified:
             if not go_on():
                 return
             try:
@@ -161,11 +162,11 @@ class SegmentReader:
             with open_file(self._files, path, write=False) as descriptor:
                 if self._files.size(descriptor) >= segment.size:
                     return
-            found = load_segment(self._files.read_whole(path), path, None, Marks(), is_newest=True)[1].last.index
+            _header, scan = load_segment(self._files.read_whole(path), path, None, Marks(), is_newest=True)
         except FileNotFoundError:
             raise damaged_log("this log segment was removed", path) from None
-        if found < last_index:
-            raise damaged_log(f"entry {found + 1}: the log segment was cut short", path)
+        if scan.last.index < last_index:
+            raise damaged_log(f"entry {scan.last.index + 1}: the log segment was cut short", path)
 
     def _read_once(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry] | None:
         """Return the entries, or None if entries were removed from the log meanwhile."""
@@ -213,7 +214,7 @@ class SegmentReader:
         except Damaged:
             with self.lock:
                 index = segment.index
-            if index is not None:
+            if index is not None:  # the fault may be in the index, and then this raises a milder error
                 check_index(self._files, segment.path, index)
             raise
 
@@ -232,7 +233,7 @@ class SegmentReader:
                 if segment.offsets is not None:
                     self._touch(segment)
                     return segment, *_range_of(segment, segment.offsets, first, upto, bytes_max)
-            self._table_of(segment)
+            self._table_of(segment)  # loads the table into the segment, without the lock, for the next pass
 
     def _table_of(self, segment: Segment) -> array[int]:
         """Return the positions of a segment's records. They are read from the segment's index or,
@@ -265,7 +266,8 @@ class SegmentReader:
         self._tables[segment] = None
         self._tables.move_to_end(segment)
         while len(self._tables) > TABLES_MAX:
-            self._tables.popitem(last=False)[0].offsets = None
+            oldest, _ = self._tables.popitem(last=False)
+            oldest.offsets = None
 
 
 def _decode(data: bytes, offsets: array[int], first: LogIndex, path: Path) -> list[Entry]:
@@ -290,13 +292,14 @@ def _range_of(
     """Return the positions of the requested records that fit into `bytes_max`, and the end of the
     last such record. At least one record is included.
     """
-    position = first - segment.first_index
+    # `start`, `limit` and `stop` count the segment's records from 0, and the latter two are exclusive.
+    start = first - segment.first_index
     limit = min(segment.count, upto - segment.first_index + 1)
-    byte_limit = offsets[position] + bytes_max
-    stop = bisect_right(offsets, byte_limit, position + 1, limit)
-    if stop > position + 1 and segment.end_of(stop - 1) > byte_limit:
+    byte_limit = offsets[start] + bytes_max
+    stop = bisect_right(offsets, byte_limit, start + 1, limit)
+    if stop > start + 1 and segment.end_of(stop - 1) > byte_limit:  # the last record begins in time, but ends too late
         stop -= 1
-    return offsets[position:stop], segment.end_of(stop - 1)
+    return offsets[start:stop], segment.end_of(stop - 1)
 
 
 def _first_index(segment: Segment) -> LogIndex:

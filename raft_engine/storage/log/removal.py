@@ -36,13 +36,13 @@ class SegmentRemoval:
     name of a segment that is removed here.
 
     Args:
-        beside: Whether to remove in the background. With False, everything runs in the caller's
+        in_background: Whether to remove in the background. With False, everything runs in the caller's
             thread.
     """
 
-    def __init__(self, files: Files, *, beside: bool) -> None:
+    def __init__(self, files: Files, *, in_background: bool) -> None:
         self._files = files
-        self._beside = beside
+        self._in_background = in_background
         self._waiting: deque[Path] = deque()
         self._gate = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -55,7 +55,7 @@ class SegmentRemoval:
         Raises:
             OSError: A removal failed. This is raised only if the work runs in the caller's thread.
         """
-        if not self._beside:
+        if not self._in_background:
             for path in paths:
                 self._remove(path)
             return

@@ -1,4 +1,4 @@
-"""Seals: marks between the batches of a segment that show which data is valid.
+"""Seals: small records between the batches of a segment that show which data is valid.
 
 A seal states how many bytes of its file were durable when it was written. A seal is written before
 every batch and after every sync. The seal after a sync is overwritten by the seal of the next
@@ -6,15 +6,19 @@ batch. A seal's checksum covers the seal's position and the segment's random sal
 cannot imitate a seal.
 
 If the file contained zeros before, only zeros or an incomplete write can follow the last record. A
-reused file may contain older entries there. In such a file a seal also has the length of its batch,
-and a checksum over the salt and the checksums of the batch's records. So older data in the gaps of
-an incomplete write is not mistaken for a part of the batch, and without a seal nothing was written.
-The mark of a seal is derived from the salt, so seals of the file's earlier use are ignored. The
-recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) face the same
+reused file may contain older entries there, so its seals differ in two ways:
+
+- A seal also has the length of its batch, and a checksum over the salt and the checksums of the batch's
+  records. So older data in the gaps of an incomplete write is not mistaken for a part of the batch, and
+  data without a seal before it counts as never written.
+- The first four bytes of a seal, its `mark`, are derived from the salt. So the seals of the file's
+  earlier use are ignored.
+
+The recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) face the same
 problem. Salting each record instead would make the bytes on disk differ from those on the wire.
 
 The last seal may share its sector with the last records, so corruption of that whole sector destroys
-both. The log's marks then still say what was durable when they were last written, which happens at each
+both. The file `log/marks` then still says what was durable when it was last written, which happens at each
 new segment, purge, truncation and stop. The loss of later entries looks like an interrupted write, but
 the leader notices that the node's log has become shorter.
 """
@@ -51,7 +55,7 @@ class Seal(NamedTuple):
     batch_crc: int
 
 
-class Before(NamedTuple):
+class LaterSeals(NamedTuple):
     """What all seals after a position say together. `durable` has the same meaning as in a seal,
     and `written` is the end of the last seal's batch.
     """
@@ -61,7 +65,7 @@ class Before(NamedTuple):
 
 
 class Seals:
-    """The seals of one segment."""
+    """Encodes and finds the seals of one segment. `covers_batches` selects the longer seals of a reused file."""
 
     def __init__(self, salt: int, *, covers_batches: bool) -> None:
         self.covers_batches = covers_batches
@@ -106,7 +110,7 @@ class Seals:
         checksums = checksums_in(data, since, since + seal.batch_bytes)
         return checksums is not None and crc32(checksums, self._salt) == seal.batch_crc
 
-    def behind(self, data: bytes, since: int) -> Before:
+    def after(self, data: bytes, since: int) -> LaterSeals:
         """Return the combined result of all seals at or after `since`."""
         durable = 0
         written = since
@@ -118,7 +122,7 @@ class Seals:
                 durable = max(durable, seal.durable)
                 written = at + self.size + seal.batch_bytes
             at = data.find(mark, at + 1)
-        return Before(durable, written)
+        return LaterSeals(durable, written)
 
 
 def checksums_of(records: Sequence[bytes]) -> bytes:

@@ -1,5 +1,9 @@
 """The log on disk: append-only segments, with one write and one sync per batch.
 
+The newest segment is *active* and takes the appends; the others are *full*. A *seal* is a small record
+in a segment that says how much of the file was durable (`seal`). The *marks* are a small file beside the
+segments (`checks.Marks`).
+
 Rules:
 - After a crash the log is in the state after some prefix of the calls: writes to the hard state and
   to the log wait for each other.
@@ -155,6 +159,7 @@ class SegmentLog:
         self.removed_bytes = 0
         """The total size of the purged segments that were not kept for reuse."""
         self._unwanted_upto = -1
+        """A purged segment that ends at or before this index is not kept for reuse (`free_space`)."""
         self._files = files or Files()
         self._segment_bytes = segment_bytes
         self._prepare_ahead = prepare_ahead
@@ -164,12 +169,13 @@ class SegmentLog:
         self._segments: list[Segment] = []
         self._reader = SegmentReader(self.directory, self._segments, self._files)
         self._verification = Verification(self._reader.verify)
-        self._index_writer = IndexWriter(self._files, self._reader, beside=prepare_ahead)
-        self._removal = SegmentRemoval(self._files, beside=prepare_ahead)
+        self._index_writer = IndexWriter(self._files, self._reader, in_background=prepare_ahead)
+        self._removal = SegmentRemoval(self._files, in_background=prepare_ahead)
         self._is_unsealed = False
         """The last durable record has no seal after it yet."""
         self._last = BEFORE_LOG
-        self._lent: Tail | None = None
+        self._lent_tail: Tail | None = None
+        """The end of the log while it is lent out. It then knows the last entry, and `_last` is outdated."""
         self._outline = Outline(LogIndex(0))
         with disk_errors("opening the log", self.directory):
             self._open(directory)
@@ -181,7 +187,7 @@ class SegmentLog:
     # --- reading ----------------------------------------------------------------------------------
 
     def state(self) -> LogState:
-        lent = self._lent
+        lent = self._lent_tail
         last = self._last if lent is None else lent.last
         return LogState(self._marks.purged, last, tuple(self._outline.runs), tuple(self._outline.memberships))
 
@@ -261,14 +267,16 @@ class SegmentLog:
         self._prepare_spare()
 
     def lend_tail(self) -> Tail | None:
-        """Lend out the end of the log, right after `sync`. Return None if the next append cannot be
-        a plain append. The next call must be `append_lent`.
+        """Lend out the end of the log for plain appends (see `tail`), or return None if that is not possible now.
+
+        Call this right after `sync`. The next call must be `append_lent`.
         """
-        is_real = type(self._files) is Files  # the tail would bypass a simulated disk
-        continues_run = self._outline.runs and self._segments[-1].count
-        if is_real and continues_run and not self._hard_state.generations.retired:
-            self._lent = Tail(self._segments[-1], self._last, self._prepare_spare(), self._reader.lock)
-        return self._lent
+        is_real_disk = type(self._files) is Files  # the tail would bypass a simulated disk
+        has_entry_to_follow = self._outline.runs and self._segments[-1].count
+        # While a retired log may be restored, each append has to call `forbid_restore`, which the tail skips.
+        if is_real_disk and has_entry_to_follow and not self._hard_state.generations.retired:
+            self._lent_tail = Tail(self._segments[-1], self._last, self._prepare_spare(), self._reader.lock)
+        return self._lent_tail
 
     @_fail_stop
     def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
@@ -276,14 +284,14 @@ class SegmentLog:
         the tail back. If a step fails, `serve` returns that step and its errno.
         """
         if (failure := serve()) is not None:
-            step, number = failure
-            kind = SyncError if step == "sync" else OSError
-            raise storage_failed(kind(number, os.strerror(number)), f"log {step}", self.directory)
-        if self._lent is not None:
-            self._lent.note_durable()
-            self._last = self._lent.last
+            step, errno = failure
+            error_class = SyncError if step == "sync" else OSError
+            raise storage_failed(error_class(errno, os.strerror(errno)), f"log {step}", self.directory)
+        if self._lent_tail is not None:
+            self._lent_tail.note_durable()
+            self._last = self._lent_tail.last
             self._outline.upto = self._segments[-1].outline.upto = self._last.index
-            self._lent = None
+            self._lent_tail = None
 
     @_fail_stop
     def truncate(self, after: LogIndex) -> None:
@@ -292,11 +300,13 @@ class SegmentLog:
             return
         self._sync()
         self._index_writer.wait()
-        kept_count = max(1, sum(segment.first_index <= after for segment in self._segments))
+        # The first segment stays, even if it becomes empty.
+        kept_count = max(1, bisect_right(self._segments, after, key=lambda segment: segment.first_index))
         kept = self._segments[kept_count - 1]
         last = self._id_at(after)
         if kept is not self._segments[-1]:
             self._reactivate(kept)
+        # The marks announce the truncation before any entry is removed, so that a start can complete it.
         self._mark(newest=kept.first_index, truncate_after=after, durable=after)
         with self._reader.cutting():
             removed = self._segments[kept_count:]
@@ -321,9 +331,8 @@ class SegmentLog:
         self._index_writer.wait()
         self._mark(purged=upto, durable=self._last.index)
         with self._reader.cutting():
-            gone = sum(segment.last_index <= upto.index for segment in self._segments[:-1])
-            removed = self._segments[:gone]
-            del self._segments[:gone]
+            removed = [segment for segment in self._segments[:-1] if segment.last_index <= upto.index]
+            del self._segments[: len(removed)]
         self._remove_purged(removed)
         self._outline.forget_upto(upto.index)
 
@@ -437,8 +446,7 @@ class SegmentLog:
         if self._marks.newest == 0:
             self._before_first_segment()
         salt = self._files.random_bits(32)
-        # an earlier release drops the owner from the marks, but not from the segments
-        owner = self._marks.owner or max((each.header.owner for each in self._segments), default=0) or salt
+        owner = self._known_owner() or salt  # a new log takes its first salt as its owner
         with self._spare.lock:
             header = SegmentHeader(
                 first_index=LogIndex(self._last.index + 1),
@@ -453,17 +461,24 @@ class SegmentLog:
         segment.durable = segment.end
         self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
         if active is not None:
-            self._seal(active, header)
+            self._begin_index(active, header)
         self._reader.add(segment)
         return segment
 
-    def _seal(self, segment: Segment, following: SegmentHeader) -> None:
+    def _known_owner(self) -> int:
+        """Return the random number that all segments of this log share, or 0 if the log has none yet."""
+        if self._marks.owner:
+            return self._marks.owner
+        # An earlier release drops the owner from the marks, but not from the segments.
+        return max((segment.header.owner for segment in self._segments), default=0)
+
+    def _begin_index(self, segment: Segment, following: SegmentHeader) -> None:
         """Begin to write the index of a full segment, for later starts."""
         descriptor = _open_file(segment)
         offsets = segment.offsets
         assert offsets is not None, "the active segment's table is in memory"
         segment.descriptor = None
-        self._index_writer.begin(segment, segment.seal(following), descriptor, offsets)
+        self._index_writer.begin(segment, segment.mark_full(following), descriptor, offsets)
 
     def _reactivate(self, segment: Segment) -> None:
         """Reopen a full segment for writing. The later segments are about to be removed."""
@@ -588,33 +603,35 @@ class SegmentLog:
             files.fsync_dir(directory)
             undo.pop_all()
 
-    def _remove_leftovers(self, found: dict[LogIndex, Path], kept: list[Path]) -> None:
+    def _remove_leftovers(self, on_disk: dict[LogIndex, Path], kept: list[Path]) -> None:
         """Remove the segments whose removal a crash interrupted, and the index files that belong to
         no full segment.
         """
-        for path in sorted({*found.values()} - {*kept}, reverse=True):
+        for path in sorted(set(on_disk.values()) - set(kept), reverse=True):
             self._files.unlink(path)
-        sealed = {index_path(path).name for path in kept[:-1]}
+        wanted_indexes = {index_path(path).name for path in kept[:-1]}
         for name in self._files.names(self.directory):
-            if name.endswith(INDEX_SUFFIX) and name not in sealed:
+            if name.endswith(INDEX_SUFFIX) and name not in wanted_indexes:
                 self._files.unlink(self.directory / name)
 
-    def _load(self, found: dict[LogIndex, Path]) -> None:
+    def _load(self, on_disk: dict[LogIndex, Path]) -> None:
+        """Check and load the segments that the marks name. `on_disk` has all segment files, by their first index."""
         marks = self._marks
-        firsts = sorted(found)
+        firsts = sorted(on_disk)
+        # A crash may have left segments that were purged, or that were truncated and so lie beyond the newest.
         purged = {first for first, next_first in pairwise(firsts) if next_first <= marks.purged.index + 1}
-        paths = [found[first] for first in firsts if first <= marks.newest and first not in purged]
+        paths = [on_disk[first] for first in firsts if first <= marks.newest and first not in purged]
         check_segment_names(paths, marks, self.directory)
         self._refuse_noted_damage(paths)
         heads = [read_segment_header(path, self._files) for path in paths]
         for path, (header, _) in zip(paths, heads, strict=True):
             check_owner(header, path, marks)
-        self._remove_leftovers(found, paths)  # not earlier, because the marks of another log would name other leftovers
+        self._remove_leftovers(on_disk, paths)  # not earlier, because the marks of another log would name other leftovers
         self._last = marks.purged
         # The newest full segments are verified, as many as fit into the budget.
         remaining_bytes = sum(size for _, size in heads[:-1])
         for path, (header, size), (following, _) in zip(paths, heads, heads[1:], strict=False):
-            self._load_sealed(path, header, size, following, is_verified=remaining_bytes <= self._verified_bytes)
+            self._load_full(path, header, size, following, is_verified=remaining_bytes <= self._verified_bytes)
             remaining_bytes -= size
         if paths:
             self._load_newest(paths[-1])
@@ -630,10 +647,15 @@ class SegmentLog:
             raise note.error(self.directory)
         self._files.unlink(self.directory / NOTE_NAME)
 
-    def _load_sealed(
+    def _load_full(
         self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader, *, is_verified: bool
     ) -> None:
-        """Add a full segment from its index or, without a valid index, from its records."""
+        """Add a full segment from its index or, without a valid index, from its records.
+
+        Args:
+            following: The header of the next segment.
+            is_verified: Whether to compare the segment's bytes with the checksum in its index now.
+        """
         last = self._last if self._segments else None
         check_segment_header(header, path, last)
         index = read_index(self._files, path, size)
@@ -647,7 +669,7 @@ class SegmentLog:
             _, scan = load_segment(data, path, last, self._marks, is_newest=False)
             index = make_index(header, scan, following.salt, crc32(memoryview(data)[: scan.end]))
             write_index(self._files, path, index, scan.offsets)
-        self._segments.append(Segment.sealed(path, size, index, is_verified=is_verified))
+        self._segments.append(Segment.full(path, size, index, is_verified=is_verified))
         self._last = index.last
         self._outline.add_scanned(index.runs, index.memberships, index.last.index)
 
@@ -680,7 +702,7 @@ class SegmentLog:
                 scan.problem.reason,
             )
         descriptor = _open_file(segment)
-        if self._marks.truncate_after is not None:
+        if self._marks.truncate_after is not None:  # a crash has interrupted a truncation
             self._files.zero(descriptor, scan.end, segment.size)
         elif scan.data_end > scan.end:
             self._files.zero(descriptor, scan.end, scan.data_end)
@@ -691,9 +713,9 @@ class SegmentLog:
         segment.durable = segment.end
         self._write_seal(segment)
         if self._marks.truncate_after is not None or (scan.problem is not None and segment.seals.covers_batches):
-            # The seal no longer covers the remaining part of the batch. But an entry that was
-            # visible once must still exist at the next start, so the marks record that the entry is
-            # durable.
+            # The last batch may have been cut, so that its seal no longer matches it. The next start
+            # would drop the rest of that batch, although its entries are in use from now on. So the
+            # marks record that these entries are durable.
             self._mark(truncate_after=None, durable=segment.last_index)
 
 

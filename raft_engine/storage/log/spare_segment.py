@@ -48,7 +48,10 @@ class SpareSegment:
 
     def __init__(self, directory: Path, size: int, files: Files) -> None:
         self.lock = threading.Lock()
-        self.is_dropped = self._is_closed = self._is_cancelled = False
+        self.is_dropped = False
+        self._is_closed = False
+        self._is_cancelled = False
+        """Set while `drop` waits for the thread, which then leaves its file unfinished."""
         self._files = files
         self._size = size
         self._path = directory / NAME
@@ -72,7 +75,8 @@ class SpareSegment:
         already kept, or if its name is taken.
         """
         old = segment.with_suffix(OLD_SUFFIX)
-        if len(self._old) >= OLD_MAX or old in self._old or not self._size <= size <= self._size + BATCH_SEAL_BYTES:
+        has_usual_size = self._size <= size <= self._size + BATCH_SEAL_BYTES  # the last seal may lie beyond the end
+        if len(self._old) >= OLD_MAX or old in self._old or not has_usual_size:
             return False
         self._files.rename(segment, old)
         self._old.append(old)
@@ -110,7 +114,7 @@ class SpareSegment:
             OSError: A system call failed.
         """
         size = 0
-        with ExitStack() as unnamed, self.lock:
+        with ExitStack() as unnamed, self.lock:  # the lock is released before the files are closed
             if self._is_closed:  # the directory may belong to another log by now
                 return 0
             self._is_cancelled = True  # zeros that are written from now on would count as freed space

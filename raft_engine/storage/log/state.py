@@ -1,7 +1,7 @@
 """The state of the segments of an open log.
 
 Only a few numbers of a full segment stay in memory. The positions of its records are read from its
-index on demand (`segment_reader`).
+index on demand (`reader`).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Segment:
         self.outline = Outline(header.previous.index)
 
     @classmethod
-    def sealed(cls, path: Path, size: int, index: SegmentIndex, *, is_verified: bool) -> Segment:
+    def full(cls, path: Path, size: int, index: SegmentIndex, *, is_verified: bool) -> Segment:
         """Return a full segment as described by its index."""
         segment = cls(path, index.header, size)
         segment.offsets = None
@@ -81,20 +81,27 @@ class Segment:
             del self.offsets[count:]
             self.count = count
 
-    def end_of(self, position: int) -> int:
-        """Return where the record at `position` ends, or where the next record begins. A seal may
-        lie between the two records.
+    def end_of(self, number: int) -> int:
+        """Return where the record with this number ends, counting from 0. A seal after the record is
+        included, unless the record is the last one.
         """
         assert self.offsets is not None, "the table is needed"
-        return self.offsets[position + 1] if position + 1 < self.count else self.end
+        return self.offsets[number + 1] if number + 1 < self.count else self.end
 
-    def seal(self, following: SegmentHeader) -> SegmentIndex:
+    def mark_full(self, following: SegmentHeader) -> SegmentIndex:
         """Mark the segment as full, because the segment `following` has begun. Return the full
         segment's index, without the checksum of its content.
         """
         assert self.offsets is not None, "the active segment's table is in memory"
         outline = self.outline
-        found = Scan(self.offsets, following.previous, outline.runs, outline.memberships, self.end, self.end)
-        self.index = make_index(self.header, found, following.salt, UNKNOWN_CRC)
+        content = Scan(
+            offsets=self.offsets,
+            last=following.previous,
+            runs=outline.runs,
+            memberships=outline.memberships,
+            end=self.end,
+            data_end=self.end,
+        )
+        self.index = make_index(self.header, content, following.salt, UNKNOWN_CRC)
         self.outline = Outline(outline.upto)
         return self.index

@@ -32,9 +32,6 @@ class Verification:
     Args:
         verify: The function that does the work. It calls its argument before each segment, and
             continues if that call returns true.
-
-    Raises:
-        RaftError: The engine has stopped, or refused the request.
     """
 
     def __init__(self, verify: Callable[[Callable[[], bool]], None]) -> None:
