@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import Damaged, StorageError, WouldLose
+from raft_engine.storage import generations
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.files import Files
 from raft_engine.storage.generations import read_generation
@@ -22,6 +23,7 @@ from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 from tests.storage.data_dirs import BARRIER, VOTED, assert_as_before, open_dir, remove, used
 from tests.storage.digests import digest_of
+from tests.storage.disks import PowerCut
 from tests.storage.golden.make_wiped import CLUSTER, ENDS, LAST, NODE, SECOND, SEGMENT_BYTES, VOTE
 
 LATER = log_id(6, 90)
@@ -220,6 +222,37 @@ def test_what_the_present_wipe_put_aside_may_be_moved_back_by_hand(parts, tmp_pa
     assert directory_state(directory.path) == (BEFORE_LOG, HardState(VOTED.vote, REJOIN))
     move(aside, directory.path)
     assert directory_state(directory.path) == (log_id(1, 50), HardState(VOTED.vote, REJOIN))
+
+
+@pytest.mark.parametrize("writes_done", range(3))
+def test_a_crash_while_a_restored_log_is_adopted_loses_no_entry(writes_done, tmp_path, monkeypatch):
+    """The node continues with the restored log, and refuses a copy of it after an entry beyond the barrier."""
+    directory = used(tmp_path / "n1")
+    path, retired = directory.path, directory.wipe(BARRIER, "rejoin")
+    directory.close()
+    shutil.copytree(path / retired, tmp_path / "copy")
+    move(path / retired, path)
+    done = []
+
+    def until_the_crash(step):
+        def crashing(*arguments, **options):
+            if len(done) == writes_done:
+                raise PowerCut
+            done.append(step(*arguments, **options))
+
+        return crashing
+
+    with monkeypatch.context() as patch:
+        for name in ("save_generations", "write_generation"):
+            patch.setattr(generations, name, until_the_crash(getattr(generations, name)))
+        with pytest.raises(PowerCut):
+            open_dir(path)
+    assert directory_state(path) == (log_id(1, 50), HardState(VOTED.vote, REJOIN))
+    with closing(open_dir(path)) as directory:
+        write(directory.log, blanks(51, BARRIER.index + 1, term=5))
+    move(tmp_path / "copy", path)
+    with pytest.raises(Damaged, match="old log"):
+        open_dir(path)
 
 
 @pytest.mark.parametrize("parts", MOVED, ids=["everything", "the parts", "without the state machine"])
