@@ -397,7 +397,7 @@ def _few_reverts(observed: Observation, to: int) -> Finding:
     others = [node for node in voters if node != to and node in permitted]
     without_permission = len(voters) - len(others) - 1
     holds = not others or to not in voters or without_permission >= majority(len(voters))
-    measured = f"other voters that may rejoin with less data: {listed(others) if others else 'none'}"
+    measured = f"other voters that may rejoin with less data: {listed(others)}"
     revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others]
     hint = Advice("wait until they are back, or revoke their permission", *revoke)
     return finding("few-reverts", holds, measured, "a quorum of voters without this permission", hint=hint, overridable=True)

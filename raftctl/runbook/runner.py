@@ -515,7 +515,7 @@ def _began(run: Run, planned: Planned) -> RunBegun:
             addresses = addresses_in(session.seen)
     return RunBegun(
         command=run.runbook.name,
-        params=msgspec.to_builtins(run.runbook.params, str_keys=True),
+        params=msgspec.to_builtins(run.runbook.params),
         cluster=plan.cluster,
         context=session.settings.context_name,
         endpoints=list(session.settings.endpoints),
