@@ -106,7 +106,8 @@ def test_a_rejected_token_is_not_waited_out(toy, cluster):
 
 
 @pytest.mark.parametrize(
-    ("down", "holds", "expected"), [([3], False, [False, True]), ([3], True, [False]), ([], False, [False])]
+    ("down", "holds", "expected"),
+    [([3], False, [False, True]), ([3], True, [False]), ([], False, [False]), ([1, 2, 3], False, [False])],
 )
 def test_a_silent_node_gets_the_full_timeout_before_a_refusal(toy, cluster, monkeypatch, down, holds, expected):
     observe, polls = HttpClusterClient.observe, []
@@ -118,6 +119,7 @@ def test_a_silent_node_gets_the_full_timeout_before_a_refusal(toy, cluster, monk
     monkeypatch.setattr(HttpClusterClient, "observe", noting)
     cluster.down.update(dict.fromkeys(down, REFUSED))
     toy.holds = holds
+    toy.needs_nodes = False
     verdict(dry_run=True)
     assert polls == expected
 
@@ -215,6 +217,21 @@ def test_a_tool_that_fails_refuses_the_run_before_its_first_step(toy):
     toy.acts["try c"] = fails("needs_attention")
     error = ended(start)
     assert (error.rule_ids, error.unchanged, toy.calls) == (("tools-work",), True, [])
+
+
+@pytest.mark.parametrize(("step", "expected"), [("a", "done"), ("c", "tools-work")])
+def test_a_dry_run_tries_the_tools_of_the_steps_that_an_earlier_run_has_left(toy, step, expected):
+    dead_run(toy, "do b", elsewhere=True)
+    toy.acts[f"try {step}"] = fails("needs_attention")
+    assert verdict(dry_run=True, override=["no-lock"]) == expected
+
+
+def test_a_rebuild_that_may_be_too_soon_is_refused_before_any_change(toy, cluster):
+    toy.rebuilds = True
+    toy.node = 3
+    cluster.lead(None)
+    error = ended(start, rebuild_interval_s=60)
+    assert (error.code, "last rebuilt" in error.message, error.unchanged) == ("refused", True, True)
 
 
 def test_a_tool_that_is_set_up_wrongly_keeps_its_own_error(toy):

@@ -193,7 +193,16 @@ def test_the_refusal_of_a_closed_run_says_what_became_of_it(toy, outcome, go_on)
 def test_a_run_that_was_rolled_back_can_be_aborted_again_but_not_resumed(toy, capsys):
     end_as(dead_run(toy, "try a"), "undone")
     abort(output=JSON)
-    assert (printed(capsys)["outcome"], ended(resume).code) == ("undone", "refused")
+    result = printed(capsys)
+    assert (result["outcome"], result["changed"], ended(resume).code) == ("undone", False, "refused")
+
+
+def test_the_resume_of_a_finished_run_reports_no_change(toy, capsys):
+    start(quiet=True)
+    capsys.readouterr()
+    resume(output=JSON)
+    result = printed(capsys)
+    assert (result["outcome"], result["changed"]) == ("done", False)
 
 
 # -- rehearsals ------------------------------------------------------------------------------------
@@ -241,3 +250,10 @@ def test_a_rehearsal_is_refused_like_the_resume(toy, rehearsed):
     dead_run(toy)
     toy.acts["rules b"] = broken_rule
     assert ended(rehearsed).rule_ids == ("toy-rule",)
+
+
+def test_a_rehearsal_tries_the_tools_of_a_resume_but_not_of_an_abort(toy, rehearsed):
+    dead_run(toy)
+    toy.acts["try c"] = fails("needs_attention")
+    rehearsed(undo=True)
+    assert ended(rehearsed).rule_ids == ("tools-work",)
