@@ -75,7 +75,7 @@ PARTS = {
     ),
     "locks": Part(
         _files("raft_engine/recipes/", "locks waiting"),
-        _files("tests/recipes/test_", "lock_timing lock_grants leaving waiting leases locks queues"),
+        _files("tests/recipes/test_", "lock_timing lock_grants leaving waiting leases locks queues plain_calls"),
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state leases"),

@@ -9,6 +9,7 @@ import pytest
 
 from raft_engine import LockLost, Shared, Stopped
 from raft_engine.api.call_style import BLOCKING
+from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, Refused
 from raft_engine.recipes.calls import NotYetSupported
 from raft_engine.recipes.member import MemberClient
@@ -374,6 +375,25 @@ async def test_a_thread_does_not_wait_for_the_release_of_an_expired_lock():
     with pytest.raises(LockLost), job.lock():
         stall(8)
     assert [] == job.client.moments("lock_release")
+
+
+@in_virtual_time
+async def test_the_lock_of_a_cancelled_block_is_not_held_while_its_release_is_still_to_be_sent():
+    seen = []
+    with contextlib.suppress(asyncio.CancelledError):
+        async with Job().lock() as lock:
+            asyncio.get_running_loop().call_soon(lambda: seen.append(lock.is_held))
+            raise asyncio.CancelledError
+    assert [False] == seen
+
+
+@in_virtual_time
+async def test_a_forked_child_that_leaves_a_block_does_not_release_the_lock_of_its_parent(monkeypatch):
+    job = Job()
+    async with job.lock():
+        monkeypatch.setattr("raft_engine.recipes.locks._PROCESS", PerProcess(lambda: "child"))
+    await asyncio.sleep(1)
+    assert job.inspect().holder is not None
 
 
 @in_virtual_time
