@@ -106,6 +106,8 @@ class Source:
         wrapper = MetadataWrapper(libcst.parse_module(self._text))
         lines = self._text.splitlines(keepends=True)
         functions = [node for node in ast.walk(self._tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+        # The line of a stub, such as an overload, has only its default values to mutate.
+        functions = [one for one in functions if one.body[0].lineno > one.lineno]
         owners = {line: one for one in reversed(functions) for line in range(one.body[0].lineno, one.end_lineno + 1)}
         annotations = {
             inner
