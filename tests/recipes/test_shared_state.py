@@ -108,6 +108,12 @@ def test_a_note_keeps_a_waiter_whose_age_it_does_not_record(shared):
     assert ("waiter.1",) == shared.lock("job").inspect().waiting
 
 
+def test_a_note_keeps_a_holder_whose_age_it_does_not_record(shared):
+    shared._lock_wait("job", "holder.1", 1, 0)
+    shared.raft_time_noted()
+    assert "holder.1" == shared.lock("job").inspect().holder
+
+
 def test_only_a_waiter_that_reads_grants_gets_one(shared):
     line_up(shared, "a.1", "a.2g")
     assert (Turn(must_ask=True), "a.1") == (shared._lock_turn("job", "a.1"), shared._lock_turn("job", "a.2g"))
