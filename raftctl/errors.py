@@ -123,11 +123,20 @@ _TRANSIENT: Final = (UNKNOWN_OUTCOMES - {"unclear_answer"}) | {
 }
 
 
+_LOGIN_IN_URL: Final = r"""(?x)
+    (:/+)
+    (?: [^/\s:,"'\[]* : (?!\d+(?:[/,"'?\#\s]|$)) \S*   # a name, and after its colon no port but a password, even with a slash
+      | [^/\s]*                                        # or anything before the path
+    ) @
+"""
+"""People paste passwords without encoding them, so a login ends only at the last `@`."""
+
+
 def without_passwords(text: str) -> str:
     """Return `text` without the user names and passwords of its URLs."""
     if "@" not in text or ":/" not in text:
         return text
-    return re.sub(r"(:/+)[^/\s@]*@", r"\1…@", text)
+    return re.sub(_LOGIN_IN_URL, r"\1…@", text)
 
 
 def with_reasons(summary: str, reasons: Sequence[str]) -> str:
