@@ -7,6 +7,7 @@ import pytest
 from raft_engine import Shared
 from raft_engine.recipes import LockInfo, shared_state
 from raft_engine.recipes.shared_state import CLAIMS, Turn
+from raft_engine.testing.memory_cluster import Clock
 from raft_engine.testing.replicated import in_memory
 
 TTL_MS = 10_000
@@ -52,7 +53,13 @@ def test_deleting_another_value_of_the_same_name_keeps_the_claims_of_a_queue(sha
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("rows", ["a", 1, 7, TTL_MS]), (5, ["a", 1, 7, TTL_MS]), (f"{CLAIMS}jobs", 7), (f"{CLAIMS}jobs", ["a", 1, "b", "c"])],
+    [
+        ("rows", ["a", 1, 7, TTL_MS]),
+        (5, ["a", 1, 7, TTL_MS]),
+        (f"{CLAIMS}jobs", 7),
+        (f"{CLAIMS}jobs", ["a", 1, "b", TTL_MS]),
+        (f"{CLAIMS}jobs", ["a", 1, 7, "c"]),
+    ],
 )
 def test_the_data_of_an_application_is_not_taken_for_a_lease(name, value):
     shared = Shared()
@@ -86,7 +93,15 @@ def test_a_waiter_that_leaves_is_told_that_it_did_not_hold_the_lock(shared):
 @pytest.mark.parametrize(("owner", "holder"), [("a.2", "a.1"), ("b.1", "")])
 def test_a_waiter_learns_only_of_a_holder_in_its_own_process(shared, owner, holder):
     line_up(shared, "a.1", owner)
-    assert holder == shared._lock_turn("job", owner).holder
+    assert Turn(must_ask=False, holder=holder) == shared._lock_turn("job", owner)
+
+
+def test_an_expired_lock_has_neither_a_holder_nor_a_token():
+    clock = Clock()
+    shared = in_memory(Shared, clock)
+    line_up(shared, "holder.1")
+    clock.advance(TTL_MS / 1000)
+    assert LockInfo(None, 0, ()) == shared.lock("job").inspect()
 
 
 def test_a_late_renewal_of_a_place_leaves_a_free_lock_free(shared):
@@ -148,6 +163,15 @@ def test_the_lease_of_a_process_ends_with_its_last_place(shared):
     line_up(shared, "a.1", "b.1", "c.1")
     shared.lock_release("job", "a.1")
     assert [f"c/{TTL_MS}"] == [*shared.raft_state.leases.recorded.waiters["job"]]
+
+
+def test_the_places_of_a_lock_are_stored_last_after_a_release_as_in_0_5(shared):
+    """The order is part of the digest, so a member with another order would seem to have diverged."""
+    line_up(shared, "a.1", "a.2", "a.3", "a.4")
+    for owner in ("b.1", "b.2"):
+        shared._lock_wait("other", owner, TTL_MS, 0)
+    shared.lock_release("job", "a.1")
+    assert ["other", "job"] == [*shared.raft_state.leases.recorded.waiters]
 
 
 def test_the_interface_is_that_of_0_4():
