@@ -22,7 +22,8 @@ from typing import Final
 from raftctl.errors import CtlError
 from raftctl.runbook.shell_syntax import JOINS_WORDS
 
-_TAKES_SCRIPT: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh", "su", "runuser", "flock"})
+_SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
+_TAKES_SCRIPT: Final = _SHELLS | {"su", "runuser", "flock"}
 """Programs that pass the argument of `-c` to a shell."""
 _SCRIPT_OPTION: Final = re.compile(r"-[A-Za-z]*c|--command")
 _NESTED: Final = re.compile(
@@ -82,9 +83,26 @@ def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[s
 
 def _is_script(words: Sequence[str], at: int) -> bool:
     """Return whether the word at a position is the script of a program such as `sh -c`."""
-    if not any(word.rpartition("/")[2] in _TAKES_SCRIPT for word in words[:at]):
+    programs = [word.rpartition("/")[2] for word in words[:at]]
+    if _TAKES_SCRIPT.isdisjoint(programs):
         return False
-    return _SCRIPT_OPTION.fullmatch(words[at - 1]) is not None or words[at].startswith("--command=")
+    if _SCRIPT_OPTION.fullmatch(words[at - 1]) or words[at].startswith("--command="):
+        return True
+    return any(_script_of_shell(words, position) == at for position, name in enumerate(programs) if name in _SHELLS)
+
+
+def _script_of_shell(words: Sequence[str], shell_at: int) -> int | None:
+    """Return the position of a shell's script, or None if the shell has no option `c`.
+
+    The script is the first word after all options, wherever `c` stands among them, as in `bash -ce -o pipefail SCRIPT`.
+    """
+    has_script = False
+    at = shell_at + 1
+    while at < len(words) and words[at].startswith(("-", "+")):
+        letters = "" if words[at].startswith("--") else words[at]
+        has_script = has_script or "c" in letters
+        at += 1 + letters.lower().count("o")  # each `o` takes the name of a setting
+    return at if has_script else None
 
 
 def check_harmless(value: str, what: str, where: str) -> None:

@@ -207,3 +207,18 @@ def test_a_parameter_that_two_shells_would_interpret_is_refused_before_the_first
     error = run_step(raftctl, ssh, command, "a; b", code=3).err
     assert mentions(error, "line 6: step 1: run: {x}", "two shells", "';'", "'a; b'")
     assert [] == calls(ssh)
+
+
+@pytest.mark.parametrize(
+    "shell", ["bash -ce", "sh -c --", "sh -c -e", "bash --norc -ceo pipefail", "env bash -c +o errexit"]
+)
+def test_a_script_is_found_wherever_its_option_stands(shell, tmp_path):
+    words = fill_parameters([*shell.split(), "printf %s '{value}'"], {"value": "a'; touch pwned; '"}, "here")
+    done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert (done.stdout, list(tmp_path.glob("pwned"))) == ("a'; touch pwned; '", [])
+
+
+@pytest.mark.parametrize("command", ["flock lock tar -cf", "bash -e", "bash -ce true", "sh backup.sh -cf"])
+def test_an_argument_that_no_shell_reads_is_not_quoted(command):
+    assert fill_parameters([*command.split(), "{value}"], {"value": "it's"}, "here")[-1] == "it's"
+    assert fill_parameters([*command.split(), "x{value}"], {"value": "it's"}, "here")[-1] == "xit's"
