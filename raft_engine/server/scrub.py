@@ -81,6 +81,7 @@ IDLE_S: Final = 0.5
 ASK_AGAIN_S: Final = (0.05, 5.0)
 """The first and the longest wait for a voter that is still reading."""
 DIGESTS_MAX: Final = 8
+"""How many of its latest digests a node keeps for the questions of other nodes."""
 AFTER_A_DEPLOY: Final = "if a deploy changed what a command stores, the majority may be wrong, so check its data first"
 NEW_MARK: Final = 0
 """A value that a question carries in place of an index. It asks the leader to append a mark."""
@@ -145,9 +146,7 @@ class Scrub:
         self._failed_rounds = 0
         """How many rounds have ended without verifying a copied directory."""
         age_s, self._read_s = _read_stamp(self._stamp)
-        rest_of_pause_s = self._pause_s() - age_s
-        earliest_s = min(PAUSE_MIN_S, self._pause_s()) * SHARE_OF_PAUSE[0]
-        due_in_s = max(rest_of_pause_s, earliest_s)
+        due_in_s = self._first_pause_s(age_s)
         self._round = asyncio.create_task(self._begin_after(0 if damage.damage else due_in_s), name="raft-scrub")
         self._ending = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
         self._ending.add_done_callback(lambda _: self._round.cancel())
@@ -229,14 +228,31 @@ class Scrub:
 
     # -- beginning a round -------------------------------------------------------------------------
 
+    def _first_pause_s(self, age_s: float) -> float:
+        """Return the pause before the first round, given the age of the last clean read.
+
+        The pause that began before the restart continues. Even an overdue round waits a little after the start.
+        """
+        rest_of_pause_s = self._pause_s() - age_s
+        earliest_s = min(PAUSE_MIN_S, self._pause_s()) * SHARE_OF_PAUSE[0]
+        return max(rest_of_pause_s, earliest_s)
+
     def _pause_s(self) -> float:
         """Return a randomised pause before the next round, or infinity if no round is wanted."""
-        pause_s = max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
-        if self.damage.note.is_copy:  # a copy serves no requests until a round succeeds
-            pause_s = min(pause_s, (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10))
-        if not self._interval_s and self.damage.damage is None:
-            return math.inf
-        return min(pause_s, self._interval_s or pause_s) * random.SystemRandom().uniform(*SHARE_OF_PAUSE)
+        pause_s = self._usual_pause_s()
+        if self.damage.note.is_copy:
+            # A copy serves no requests until a round succeeds, so it retries early, and backs off after each failure.
+            backoff_s = (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10)
+            pause_s = min(pause_s, backoff_s)
+        if self._interval_s:
+            pause_s = min(pause_s, self._interval_s)
+        elif self.damage.damage is None:
+            return math.inf  # regular rounds are switched off, and there is no alarm to clear
+        return pause_s * random.SystemRandom().uniform(*SHARE_OF_PAUSE)
+
+    def _usual_pause_s(self) -> float:
+        """Return the pause with which reading takes its fixed share of the time."""
+        return max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
 
     def _continue_with(self, work: Coroutine[Any, Any, None]) -> None:
         """Replace whatever the scrub is doing or waiting for."""
@@ -277,8 +293,8 @@ class Scrub:
         directory also waits for a leader, because only a comparison with other nodes can verify it.
         """
         metrics = self._raft.metrics()
-        is_alone = self.damage.note.is_copy and metrics.leader is None
-        return not (self.damage.is_halted or is_alone or metrics.recovery or metrics.restoring)
+        awaits_leader = self.damage.note.is_copy and metrics.leader is None
+        return not (self.damage.is_halted or awaits_leader or metrics.recovery or metrics.restoring)
 
     async def _request_mark(self) -> bool:
         """Ask the leader for a mark, and return whether the leader appends it. A leader of an
@@ -366,7 +382,7 @@ class Scrub:
         """Ask the voters until they have read their states, or the next round is due, and act on the result."""
         own = DigestAnswer(self._machine.program, digest.value.result())
         wait_s = ASK_AGAIN_S[0]
-        deadline = self._loop.time() + max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
+        deadline = self._loop.time() + self._usual_pause_s()
         while True:
             answers = await self._ask_voters(digest.log_id.index)
             voters = self._raft.voter_ids if self._interval_s else [self._raft.node_id]
@@ -433,7 +449,8 @@ class Scrub:
         self._disagreement = finding
 
     async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
-        if not (self._interval_s and index):
+        """Return each other voter's answer about an entry. Nobody is asked if comparisons are switched off."""
+        if not self._interval_s or index == 0:  # in a question, 0 would mean `NEW_MARK`
             return {}
         others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id]
         answers = await asyncio.gather(*(self._ask_one(voter, index) for voter in others))

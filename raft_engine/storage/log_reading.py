@@ -7,7 +7,7 @@ Source: as `storage/inspect`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -58,7 +58,8 @@ def last_log_id(path: Path, files: Files) -> LogId:
     newest = segment_paths(path / LOG_DIRECTORY, files).get(marks.newest)
     if newest is None:
         return marks.purged
-    return load_segment(files.read_whole(newest), newest, None, marks, is_newest=True)[1].last
+    _header, scan = load_segment(files.read_whole(newest), newest, None, marks, is_newest=True)
+    return scan.last
 
 
 def last_readable(path: Path, files: Files | None = None) -> LogId:
@@ -87,27 +88,34 @@ def entries_in(path: Path, since: LogIndex = FIRST, upto: LogIndex = LAST, *, fi
     files = files or Files()
     marks = read_marks(path, files)
     segments = segment_paths(path / LOG_DIRECTORY, files)
-    firsts = [first for first in sorted(segments) if first <= min(marks.newest, upto)]
     begin = max(since, marks.purged.index + 1)
-    needed = [first for first, next_first in pairwise([*firsts, LAST]) if next_first > begin]
-    last: LogId | None = None
-    for first in needed:
+    previous: LogId | None = None  # the last entry of the segment before, which the next segment must continue
+    for first in _segments_between(segments, begin, min(marks.newest, upto)):
         segment = segments[first]
         data = files.read_whole(segment)
         damaged: Damaged | None = None
         try:
-            header, scan = load_segment(data, segment, last, marks, is_newest=first == marks.newest)
+            header, scan = load_segment(data, segment, previous, marks, is_newest=first == marks.newest)
         except Damaged as error:
             if error.record is None:  # the segment as a whole is wrong, so none of its records can be used
                 raise
             damaged = error
             header, scan = salvaged(data, segment)
-        last = scan.last
+        previous = scan.last
         for index, offset in enumerate(scan.offsets, header.first_index):
             if begin <= index <= upto:
                 yield decode_record(data, offset)
         if damaged is not None:
             raise damaged
+
+
+def _segments_between(first_indexes: Iterable[LogIndex], begin: int, end: int) -> list[LogIndex]:
+    """Return, in order, the first index of each segment that may hold an entry from `begin` to `end`.
+
+    A segment ends where the next one begins, and the last one has no known end.
+    """
+    firsts = [first for first in sorted(first_indexes) if first <= end]
+    return [first for first, next_first in pairwise([*firsts, LAST]) if next_first > begin]
 
 
 def salvaged(data: bytes, path: Path) -> tuple[SegmentHeader, Scan]:

@@ -166,17 +166,19 @@ class Connection(asyncio.Protocol):
         self.on_open()
 
     def data_received(self, data: bytes) -> None:
+        """Pass on every frame that is complete, and keep the beginning of the next frame in `_rest`."""
         buffer: bytes | bytearray = data
         if self._rest:
             self._rest += data
             buffer = self._rest
         try:
+            # Nearly always, `data` is exactly one frame: it begins with its own length, and that length is allowed.
             if (
                 buffer is data  # no earlier bytes wait
                 and self.is_open
                 and _LENGTH_BYTES <= len(data) == LENGTH.unpack_from(data)[0] <= self.frame_bytes_max
             ):
-                self.on_frame(data)  # exactly one frame, as nearly always
+                self.on_frame(data)
                 return
             taken_bytes = self._take_frames(buffer)
             if self.carries_appends and self._rest and not taken_bytes:
@@ -186,7 +188,9 @@ class Connection(asyncio.Protocol):
             self.abort(str(error))
             return
         if taken_bytes < len(buffer):
-            if taken_bytes or not self._rest:  # a new frame has begun; otherwise `_rest` has only grown
+            # A frame is incomplete. If it began before this call, `_rest` already holds it and need not be copied.
+            has_new_frame_begun = taken_bytes > 0 or not self._rest
+            if has_new_frame_begun:
                 self._rest = bytearray(buffer[taken_bytes:])
                 self._heartbeat_at = self._loop.time() + SLOW_FRAME_S
         elif self._rest:

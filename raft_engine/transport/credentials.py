@@ -75,7 +75,9 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
     if error := _rehearse(peers_in, peers_out):
         why = explain(error, str(settings.cert), own=own, theirs=own.chain[0])
         raise TlsFileError(f"other nodes would refuse this node's certificate: {why.detail}", why.hint)
-    if own.authorities == own.chain[:1] and own.chain[0].issuer != own.chain[0].subject:
+    trusts_only_itself = own.authorities == own.chain[:1]
+    is_self_signed = own.chain[0].issuer == own.chain[0].subject
+    if trusts_only_itself and not is_self_signed:
         raise TlsFileError(
             f"{settings.ca} holds the certificate of this node instead of a CA",
             "set tls.ca to the CA's file, such as ca.crt",

@@ -36,6 +36,23 @@ def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dic
     Raises:
         CtlError: `config` if a TLS file cannot be used.
     """
+    ports = _probe_ports(urls, tls, timeout_s)
+    ports_in_use = [port for port in _Port if port in ports]
+    ports_of_silent_hosts = ports_in_use or list(_Port)
+    found = {}
+    for url, port in zip(urls, ports, strict=True):
+        candidates = ports_of_silent_hosts if port is None else [port]
+        found[url] = [_with_port(url, candidate) for candidate in candidates]
+    return found
+
+
+def _with_port(usual_url: str, port: _Port) -> str:
+    """Return a host's URL for a port. A URL without a port means 80 or 443, depending on its scheme."""
+    return usual_url if port is _Port.USUAL else usual_url.rpartition(":")[0]
+
+
+def _probe_ports(urls: Collection[str], tls: Tls, timeout_s: float) -> list[_Port | None]:
+    """Ask both ports of all hosts in parallel. Return the port of each host, or None for a silent host."""
     load_httpx()
     transport = Transport()
     context: ssl.SSLContext | None = None if all(map(is_plain, urls)) else context_of(tls)
@@ -48,17 +65,13 @@ def urls_of_bare_hosts(urls: Collection[str], tls: Tls, timeout_s: float) -> dic
             return None
         return reply if reply.status < HTTPStatus.BAD_GATEWAY else None  # 502 and above come from a proxy whose node is down
 
-    web_urls = [url.rpartition(":")[0] for url in urls]
-    replies = call_all(ask, [f"{url}/v1/status" for url in web_urls] + [f"{url}/livez" for url in urls])
+    web_probes = [f"{_with_port(url, _Port.WEB)}/v1/status" for url in urls]
+    usual_probes = [f"{url}/livez" for url in urls]
+    replies = call_all(ask, web_probes + usual_probes)
     transport.close()
-    ports = [_port_of(at_web, at_usual) for at_web, at_usual in zip(replies[: len(urls)], replies[len(urls) :], strict=True)]
-    ports_of_silent = [port for port in _Port if port in ports] or list(_Port)  # those of the other hosts, or else both
-
-    found = {}
-    for usual_url, web_url, port in zip(urls, web_urls, ports, strict=True):
-        url_with = {_Port.USUAL: usual_url, _Port.WEB: web_url}
-        found[usual_url] = [url_with[port]] if port is not None else [url_with[one] for one in ports_of_silent]
-    return found
+    web_replies = replies[: len(web_probes)]
+    usual_replies = replies[len(web_probes) :]
+    return [_port_of(at_web, at_usual) for at_web, at_usual in zip(web_replies, usual_replies, strict=True)]
 
 
 def _port_of(at_web: Reply | None, at_usual: Reply | None) -> _Port | None:

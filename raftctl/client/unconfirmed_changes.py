@@ -19,7 +19,7 @@ from raftctl.cluster.history import MARK
 from raftctl.errors import CtlError
 from raftctl.text import listed
 
-_OPEN: Final = frozenset(
+_UNDECIDED_STATUSES: Final = frozenset(
     {HTTPStatus.ACCEPTED, HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT}
 )
 """HTTP statuses after which the change may still take effect."""
@@ -47,6 +47,7 @@ class UnconfirmedChanges:
         self.command = ""
         self.typed = ""
         self.has_changed_members = False
+        """Whether a request to change the membership was answered, whatever the status."""
         self._mark = os.urandom(4).hex()
         """The id of this invocation, by which the history groups its requests."""
         self.has_changed = False
@@ -59,7 +60,8 @@ class UnconfirmedChanges:
     def track(self, method: str, url: str) -> Iterator[Callable[[int], None]]:
         """Track one request. The caller passes the status of the reply to the yielded function.
 
-        A request that never arrived changes nothing.
+        The request counts as unconfirmed from the moment that it is sent. A reply or an error that tells its
+        outcome settles it. After anything else, such as Ctrl-C or a lost reply, `interrupted` names the request.
         """
         if method == "GET":
             yield lambda _status: None
@@ -69,15 +71,16 @@ class UnconfirmedChanges:
         is_change = not _BOOKKEEPING.search(url)
         was_open = what in self._open  # an answer to a repeated request does not settle its first attempt
 
-        def decided() -> None:
+        def settle() -> None:
             if not was_open:
                 self._open.pop(what, None)
 
         def answered(status: int) -> None:
-            self.has_changed |= is_change and (200 <= status < 300 or status in _OPEN)
+            may_take_effect = 200 <= status < 300 or status in _UNDECIDED_STATUSES
+            self.has_changed |= is_change and may_take_effect
             self.has_changed_members |= "/v1/membership/" in url
-            if status not in _OPEN:
-                decided()
+            if status not in _UNDECIDED_STATUSES:
+                settle()
 
         self._open[what] = None
         try:
@@ -85,7 +88,7 @@ class UnconfirmedChanges:
         except CtlError as error:
             self.has_changed |= is_change and error.outcome_unknown
             if not error.outcome_unknown:
-                decided()
+                settle()
             raise
 
     def command_of(self, url: str) -> str:

@@ -116,7 +116,10 @@ def _candidate(observed: Observation, node: int, sets: Collection[Ids], electors
 
 
 def _log_end(observed: Observation, node: int) -> LogId:
-    """The last entry that a candidate's log must have to get the vote of this node."""
+    """Return the last entry that a candidate's log must have to get the vote of this node.
+
+    A recovering node votes as if it already held the entry up to which it is recovering.
+    """
     status = observed.status(node)
     if status is None:
         return BEFORE_LOG

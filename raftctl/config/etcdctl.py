@@ -50,7 +50,11 @@ def names_set() -> list[str]:
 
 
 def login() -> Login:
-    """Return the login. Spaces and quotes belong to a password, and with ETCDCTL_PASSWORD a colon belongs to the name."""
+    """Return the login in ETCDCTL_USER and ETCDCTL_PASSWORD. Spaces and quotes are kept.
+
+    ETCDCTL_USER is `name` or `name:password`. If ETCDCTL_PASSWORD is set, the whole of ETCDCTL_USER is the name,
+    even with a colon in it, unless the text after the colon only repeats that password.
+    """
     user = os.environ.get("ETCDCTL_USER", "")
     password = os.environ.get("ETCDCTL_PASSWORD", "")
     name, colon, after_colon = user.partition(":")

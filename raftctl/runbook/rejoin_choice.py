@@ -49,6 +49,8 @@ from raftctl.text import printable
 
 _READ_S: Final = 600.0
 """The time for a node to read its log or its data, which is the longest wait that a node accepts."""
+_ENDPOINT_ONLY: Final = "http"
+"""The driver that reaches a node only through its endpoint, and so cannot stop or start its process."""
 
 
 def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
@@ -56,9 +58,9 @@ def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
     node = params.node
     observed = _observe(session, node, starter)
     keeping_vote = Rejoin(replace(params, blank=False))
-    blank = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
-    dead = runner.dead_runs(session, blank if params.blank else keeping_vote)
-    goal, progress = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
+    admitting = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
+    dead = runner.dead_runs(session, admitting if params.blank else keeping_vote)
+    unfinished_goal, progress = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
 
     if _must_start_first(observed, params, starter, progress):
         first = _StartFirst(replace(params, driver=starter))
@@ -66,14 +68,16 @@ def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
             return
         observed = first.start_process(session, observed.cluster)
 
-    may_follow_earlier_run = bool(goal or dead.files or params.blank)
+    may_follow_earlier_run = bool(unfinished_goal or dead.files or params.blank)
     # A doubt about the earlier rebuild makes either runbook start anew.
     if may_follow_earlier_run and not progress.undoing:
-        keeping_vote.doubt = blank.doubt = printable(_doubt(session, observed, params, progress))
+        keeping_vote.doubt = admitting.doubt = printable(_doubt(session, observed, params, progress))
 
-    was_blank = goal == blank.goal and not blank.doubt
-    is_blank = params.blank or _needs_admission(observed, node, progress, was_blank=was_blank)
-    runner.start(session, blank if is_blank else keeping_vote, dead._replace(observed=observed))
+    was_admitting = unfinished_goal == admitting.goal and not admitting.doubt
+    if params.blank or _needs_admission(observed, node, progress, was_admitting=was_admitting):
+        runner.start(session, admitting, dead._replace(observed=observed))
+    else:
+        runner.start(session, keeping_vote, dead._replace(observed=observed))
 
 
 def _observe(session: Session, node: int, starter: str) -> Observation:
@@ -88,7 +92,7 @@ def _observe(session: Session, node: int, starter: str) -> Observation:
         return observed
     replication = observed.replication(node)
     is_fenced = replication is not None and replication.state == Flow.REVERTED
-    if starter != "http" or is_fenced:
+    if starter != _ENDPOINT_ONLY or is_fenced:
         return session.observe_with_leader(full_timeout_for=[node])
     return observed
 
@@ -96,7 +100,11 @@ def _observe(session: Session, node: int, starter: str) -> Observation:
 def _unfinished(
     session: Session, observed: Observation, goals: Collection[str], left: Sequence[RunFile]
 ) -> tuple[str, RunProgress]:
-    """Return the goal and the progress of the latest unfinished run on the node. Both are empty if there is none."""
+    """Return the goal and the progress of the latest unfinished run on the node. Both are empty if there is none.
+
+    A run whose journal is not on this machine is known only from the cluster's lock. Otherwise the run is the
+    first of `left`, the journals of the dead runs that no later run has taken over.
+    """
     held = visible_lock(session, observed)
     if held is not None and not has_journal(held.holder.run):
         stage = held.holder.stage
@@ -109,9 +117,9 @@ def _unfinished(
 
 def _must_start_first(observed: Observation, params: RejoinParams, starter: str, progress: RunProgress) -> bool:
     """Return whether the node's process is started before the choice. `progress` is that of the unfinished run."""
-    if starter == "http" or params.blank or progress.undoing:
+    if starter == _ENDPOINT_ONLY or params.blank or progress.undoing:
         return False
-    is_stopped_by_run = params.driver != "http" and "stop" in progress.begun and "start" not in progress.done
+    is_stopped_by_run = params.driver != _ENDPOINT_ONLY and "stop" in progress.begun and "start" not in progress.done
     return _is_down(observed, params.node) and not is_stopped_by_run
 
 
@@ -148,19 +156,22 @@ def _is_down(observed: Observation, node: int) -> bool:
     return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
 
 
-def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, was_blank: bool) -> bool:
+def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, was_admitting: bool) -> bool:
     """Return whether the node must be admitted with a new incarnation, which `RejoinBlank` does.
 
-    `progress` is that of the unfinished run, if there is one, and `was_blank` says whether that run is a
+    `progress` is that of the unfinished run, if there is one, and `was_admitting` says whether that run is a
     `RejoinBlank`. The procedure of that run is kept if the node does not answer, or if the node looks as it does
-    because of that run.
+    because of that run. Otherwise the node's present state decides.
     """
     status = observed.status(node)
-    if status is None or (progress.undoing and was_blank):
-        return was_blank
+    if status is None:
+        return was_admitting
     has_incarnation_of_run = status.incarnation == progress.facts.get("incarnation") and not status.is_older_copy
-    if has_incarnation_of_run and (was_blank or progress.undoing or status.recovering is not None):
-        return was_blank
+    if was_admitting:
+        if progress.undoing or has_incarnation_of_run:
+            return True
+    elif has_incarnation_of_run and (progress.undoing or status.recovering is not None):
+        return False  # a `Rejoin` is under way, and its own wipe may have made the node look like an older copy
     return has_lost_vote(observed, node)
 
 

@@ -31,7 +31,9 @@ def clients_in(text: str) -> list[TokenLine]:
 def revoked_in(text: str) -> set[str]:
     """Return the ids of the credentials that a tokens file records as revoked."""
     records = "\n".join(re.findall(rf"^[ \t]*{REVOKED}(.*)", text, re.MULTILINE))
-    return {*re.findall(rf"^{ID.pattern}\b", records, re.MULTILINE), *(one.id for one in clients_in(records))}
+    token_ids = re.findall(rf"^{ID.pattern}\b", records, re.MULTILINE)
+    certificate_ids = [one.id for one in clients_in(records)]
+    return {*token_ids, *certificate_ids}
 
 
 def unknown_to(sent: str, present: str) -> list[TokenLine]:
@@ -44,14 +46,19 @@ def unknown_to(sent: str, present: str) -> list[TokenLine]:
     - The client's line admits all certificates of an owner, and `sent` has a new line for one certificate of that
       owner. `cert client` writes such a line to replace the general one.
     """
-    before = clients_in(present)
+    admitted = clients_in(present)
     revoked = revoked_in(sent)
     uncommented = re.sub(rf"^[ \t]*(?:{REVOKED}|#+)", "", sent, flags=re.MULTILINE)
     mentioned = clients_in(uncommented)
-    covered = {one.host or one.digest for one in mentioned}
-    covered |= {owner_of(one.host) for one in mentioned if one.host and one not in before}
-    still_admitted = [one for one in before if one.id not in revoked]
-    return [one for one in still_admitted if (one.host or one.digest) not in covered]
+    mentioned_credentials = {_credential(one) for one in mentioned}
+    owners_with_new_line = {owner_of(one.host) for one in mentioned if one.host and one not in admitted}
+    covered = mentioned_credentials | owners_with_new_line
+    return [one for one in admitted if one.id not in revoked and _credential(one) not in covered]
+
+
+def _credential(client: TokenLine) -> str | bytes:
+    """Return what a client is recognised by: the DNS name in its certificate, or the hash of its token."""
+    return client.host or client.digest
 
 
 def with_clients(text: str, clients: list[TokenLine]) -> str:

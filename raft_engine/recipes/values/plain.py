@@ -24,6 +24,11 @@ SLICE: Final = 1000
 CHUNK_BYTES: Final = 64 * 1024
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 _UNORDERED: Final = (set, frozenset)
+_FIXMAP: Final = 0x80
+_MAP_16: Final = 0xDE
+_FIXARRAY: Final = 0x90
+_ARRAY_16: Final = 0xDC
+"""These four are msgpack's type bytes for maps and arrays, with counts of 4 bits and of 16 bits."""
 
 _ordered: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 _plain: Final = msgspec.msgpack.Encoder().encode
@@ -34,7 +39,7 @@ def encode(value: object) -> bytes:
     try:
         return _ordered(value)
     except TypeError:  # the encoder orders only dicts with string keys
-        return _plain(_in_order(value))
+        return _plain(_with_sorted_dicts_and_sets(value))
 
 
 def encode_in_order(value: object) -> bytes:
@@ -81,14 +86,15 @@ def encode_in_slices(state: dict[str, Any]) -> Iterator[bytes]:
 
 
 def _pieces(value: Any) -> Iterator[bytes]:
+    """Yield the encoding of a value in pieces: for a container, its head and then batches of its items."""
     if isinstance(value, dict):
-        yield _head(len(value), 0x80, 0xDE)
+        yield _head(len(value), _FIXMAP, _MAP_16)
         yield from _batches(((key, value[key]) for key in _sorted(value)), dict)
     elif isinstance(value, list | tuple):
-        yield _head(len(value), 0x90, 0xDC)
+        yield _head(len(value), _FIXARRAY, _ARRAY_16)
         yield from _batches(((None, item) for item in value), _items)
     elif isinstance(value, set | frozenset):
-        yield _head(len(value), 0x90, 0xDC)
+        yield _head(len(value), _FIXARRAY, _ARRAY_16)
         yield from _batches(((None, item) for item in _sorted(value)), _items)
     else:
         yield encode(value)
@@ -138,7 +144,8 @@ def _size(container: Any) -> int:
 
 def _without_head(batch: list[tuple[Any, Any]], collect: Any) -> bytes:
     """Encode a batch as a map or array, and cut off the head, so that the items continue the enclosing container."""
-    return encode(collect(batch))[len(_head(len(batch), 0, 0)) :]
+    head_bytes = len(_head(len(batch), _FIXARRAY, _ARRAY_16))  # the head of a map is equally long
+    return encode(collect(batch))[head_bytes:]
 
 
 def _items(batch: list[tuple[Any, Any]]) -> list[Any]:
@@ -155,23 +162,25 @@ def _head(count: int, short: int, long: int) -> bytes:
 
 
 def _sorted(keys: Any) -> Iterator[Any]:
+    """Return the keys in order. Keys of one type are compared directly, and mixed keys by `_rank`."""
     return sorted_in_slices(iter(keys), lambda types: _rank if len(types) > 1 else None)
 
 
-def _in_order(value: Any) -> Any:
+def _with_sorted_dicts_and_sets(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _in_order(value[key]) for key in sorted(value, key=_rank)}
+        return {key: _with_sorted_dicts_and_sets(value[key]) for key in sorted(value, key=_rank)}
     if isinstance(value, set | frozenset):
-        return [_in_order(item) for item in sorted(value, key=_rank)]
+        return [_with_sorted_dicts_and_sets(item) for item in sorted(value, key=_rank)]
     if isinstance(value, tuple):
-        return tuple([_in_order(item) for item in value])
+        return tuple([_with_sorted_dicts_and_sets(item) for item in value])
     if isinstance(value, list):
-        return [_in_order(item) for item in value]
+        return [_with_sorted_dicts_and_sets(item) for item in value]
     if isinstance(value, msgspec.Struct):
-        fields = {name: _in_order(getattr(value, name)) for name in value.__struct_fields__}
+        fields = {name: _with_sorted_dicts_and_sets(getattr(value, name)) for name in value.__struct_fields__}
         return msgspec.structs.replace(value, **fields)
     return value
 
 
 def _rank(key: Any) -> tuple[str, Any]:
+    """Return a sort key that groups values by type, because values of different types may not be comparable."""
     return type(key).__name__, key

@@ -71,10 +71,12 @@ SEGMENT_BYTES: Final = 4096
 CACHE_BYTES: Final = 8192
 """The size of the entry cache. It is small, so that older entries must be read from the log."""
 READ_MS_MAX: Final = 2.0
+_ONLY_SYNCS_FAIL: Final = errno.EBADF
+"""The argument of `SimNode.break_disk` for a disk that reads and writes, but whose syncs fail with EIO."""
 _FAILING_CALLS: Final = {
     errno.EIO: {"pread", "pwrite", "fdatasync", "fsync"},
     errno.ENOSPC: {"pwrite"},
-    errno.EBADF: {"fdatasync", "fsync"},
+    _ONLY_SYNCS_FAIL: {"fdatasync", "fsync"},
 }
 """The calls that fail for each argument of `SimNode.break_disk`."""
 _NO_INCARNATION: Final = Incarnation("")
@@ -124,7 +126,7 @@ Watch = Callable[["SimNode", Notice, list[Command], float], None]
 
 
 class SavedDisk(NamedTuple):
-    """A saved disk, with the `SimNode` attributes of these names that say what its log must hold."""
+    """A saved disk, and the record of what its log must hold. Each field is the `SimNode` attribute of that name."""
 
     disk: SimDisk
     durable: DiskImage
@@ -334,7 +336,7 @@ class SimNode:
         self.files = SimFiles(self.disk, self._before_call, self.dice, self.wall_ms, self.descriptors)
 
     def die_at_call(self, calls: int, *, power: bool) -> None:
-        """End the process at the `calls`-th disk call from now."""
+        """End the process at the `calls`-th disk call from now. With `power`, the machine loses power too."""
         self._die_at_call = calls
         self._die_of_power = power
 
@@ -363,7 +365,7 @@ class SimNode:
             if self._die_at_call <= 0:
                 raise ProcessEnds
         if self._disk_error is not None and call in _FAILING_CALLS[self._disk_error]:
-            number = errno.EIO if self._disk_error == errno.EBADF else self._disk_error
+            number = errno.EIO if self._disk_error == _ONLY_SYNCS_FAIL else self._disk_error
             raise OSError(number, os.strerror(number), str(path))
 
     def lose_power(self, dice: random.Random) -> bool:
@@ -376,7 +378,7 @@ class SimNode:
             kept = pending[: dice.randint(0, len(pending))]
         elif mode < 0.9:  # each change, and each sector of a write, is kept or lost on its own
             for change in pending:
-                if isinstance(change, Write) and len(change.data) + change.offset % SECTOR_BYTES > SECTOR_BYTES:
+                if isinstance(change, Write) and _spans_sectors(change):
                     sectors = list(_sectors(change))
                     pieces = [piece for piece in sectors if dice.random() < 0.5]
                     torn = torn or 0 < len(pieces) < len(sectors)
@@ -405,6 +407,10 @@ class SimNode:
 
     def open(self, *, stores: bool, starts: bool = True) -> DataDir:
         """Return the opened data directory.
+
+        Args:
+            stores: Whether the log and the snapshots are opened too.
+            starts: Whether the node is going to run, so that its boot counter is raised.
 
         Raises:
             RaftError: The directory cannot be used.
@@ -646,7 +652,9 @@ class SimNode:
         start_number = self.start_number
         self.feed(_TICKED)
         if self.start_number == start_number:
-            self.later(self.simulation.config.tick_interval_ms / self.rate * (0.9 + 0.2 * self.dice.random()), self._tick)
+            interval_ms = self.simulation.config.tick_interval_ms / self.rate
+            jitter = 0.9 + 0.2 * self.dice.random()
+            self.later(interval_ms * jitter, self._tick)
 
     def disk_delay(self) -> float:
         """Return how long the disk takes this time."""
@@ -806,6 +814,10 @@ class CheckedFileStore(CheckedMachine, SendsFile):
         self._node.simulation.note("file_installed", f"{self._node.me} {last_log_id}")
         self._store.restore_file(path, last_log_id)
         self.last_applied = last_log_id
+
+
+def _spans_sectors(write: Write) -> bool:
+    return write.offset % SECTOR_BYTES + len(write.data) > SECTOR_BYTES
 
 
 def _sectors(write: Write) -> Iterator[Write]:

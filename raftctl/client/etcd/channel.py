@@ -79,7 +79,7 @@ class _FailedLogin(NamedTuple):
 
     Attributes:
         error: The reason, or None if authentication is not enabled.
-        retry_at: The earliest time for the next login at this member.
+        retry_at: The earliest time for the next login at this member. The default allows one at once.
     """
 
     error: CtlError | None
@@ -160,7 +160,7 @@ class Channels:
         try:
             yield from call(b"", timeout=self._limit_s(url, within_s), metadata=_metadata(token))
         except self._grpc.RpcError as error:
-            raise self._first_error(url, token, self._error(error, url, within_s, is_change=False)) from None
+            raise self._root_cause(url, token, self._error(error, url, within_s, is_change=False)) from None
 
     def metrics(self, url: str, within_s: float) -> Metrics | None:
         """Return the metrics of a member, or None if the member's client URL does not serve metrics.
@@ -198,9 +198,9 @@ class Channels:
         try:
             return send(token)
         except CtlError as error:
-            raise self._first_error(url, token, error) from None
+            raise self._root_cause(url, token, error) from None
 
-    def _first_error(self, url: str, token: str, error: CtlError) -> CtlError:
+    def _root_cause(self, url: str, token: str, error: CtlError) -> CtlError:
         """Return the login's error if a call was denied for lack of a token, otherwise `error`.
 
         Without a token, etcd takes the client certificate's name for the user, and complains about that user.
@@ -238,7 +238,14 @@ class Channels:
         return login.token
 
     def _log_in(self, login: Login, url: str) -> _FailedLogin | None:
-        """Give `login` a token, or return why there is none. If the member at `url` is a learner, others are asked."""
+        """Give `login` a token, or return why there is none.
+
+        A learner cannot handle a login. So if the member at `url` is a learner, the other endpoints that have a
+        channel are asked in turn, and those that are learners or down are skipped.
+
+        Raises:
+            CtlError: etcd refuses the password, or `--timeout` has expired.
+        """
         for place in dict.fromkeys((url, *self._open)):
             call = self._channel(place).unary_unary("/etcdserverpb.Auth/Authenticate")
             limit_s = self._limit_s(place, login.within_s)
@@ -247,17 +254,16 @@ class Channels:
             except self._grpc.RpcError as error:
                 details = error.details() or ""
                 is_down = error.code().name == "UNAVAILABLE" and "etcdserver" not in details
-                # A learner handles no login, and a substitute for it may be down: try the next member.
                 if "learner" in details or (is_down and place != url):
                     continue
                 if "not enabled" in details:
-                    return _FailedLogin(None)
-                failed = self._error(error, place, limit_s, is_change=False)
+                    return _FailedLogin(error=None)
+                cause = self._error(error, place, limit_s, is_change=False)
                 if is_down:
-                    return _FailedLogin(failed)
-                if failed.code in _DENIED:
-                    raise failed from None
-                return _FailedLogin(_unfinished_login(url, failed), time.monotonic() + _LOGIN_PAUSE_S)
+                    return _FailedLogin(cause)
+                if cause.code in _DENIED:
+                    raise cause from None
+                return _FailedLogin(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
             login.token = text(decode(reply), 2)
             return None
         message = f"{url} is a learner, which cannot handle a login"

@@ -75,7 +75,8 @@ def read_package(path: Path) -> Package:
         hint = "to build the wheels, run in a clone: pip wheel --wheel-dir wheels ."
         raise usage(f"--package: {path} is neither a wheel of raftctl nor a directory with one", hint)
     version = max(versions.values(), key=version_order)
-    files = [file for file in files if versions.get(file, version) == version]
+    superseded = {file for file in versions if versions[file] != version}
+    files = [file for file in files if file not in superseded]
     try:
         wheels = {file.name: base64.b64encode(read_bytes(file, _WHEEL_BYTES_MAX)).decode() for file in files}
     except OSError as error:
@@ -147,15 +148,7 @@ def deliver(
             return reply
         return CtlError("command_failed", f"node {node} on {host}", reasons=[printable(reply)])
 
-    calls = ParallelCalls(ask)
-    answers = dict[int, Report | CtlError]()
-    calls.add([*requests])
-    while len(answers) < len(requests):
-        if (finished := calls.next(within_s=1.0)) is None:
-            while_waiting()
-        else:
-            node, answer = finished
-            answers[node] = answer
+    answers = _ask_all(ask, [*requests], while_waiting)
     reports = {}
     errors = {}
     for node in requests:
@@ -167,12 +160,31 @@ def deliver(
     return reports, errors
 
 
+def _ask_all(
+    ask: Callable[[int], Report | CtlError], nodes: list[int], while_waiting: Callable[[], object]
+) -> dict[int, Report | CtlError]:
+    """Ask the nodes in parallel, and call `while_waiting` after each second in which none has answered."""
+    calls = ParallelCalls(ask)
+    answers = dict[int, Report | CtlError]()
+    calls.add(nodes)
+    while len(answers) < len(nodes):
+        if (finished := calls.next(within_s=1.0)) is None:
+            while_waiting()
+        else:
+            node, answer = finished
+            answers[node] = answer
+    return answers
+
+
 def _sources() -> dict[str, str]:
-    """Return the installer's modules by name, with tomli: the tomllib of a machine accepts less than the node does."""
-    packages = dict.fromkeys(("raft_engine", "raft_engine.common", "raft_engine.common.installer"), "")
-    files = [file.name for file in importlib.resources.files("tomli").iterdir()]
-    parser = [f"tomli.{name.removesuffix('.py')}" for name in files if name.endswith(".py")]
-    return packages | {name.removesuffix(".__init__"): _source(name) for name in (*parser, *MODULES)}
+    """Return the source of each module that the installer needs, by the module's name.
+
+    tomli is included, because the tomllib of a machine accepts less than the node's parser does.
+    """
+    empty_packages = dict.fromkeys(("raft_engine", "raft_engine.common", "raft_engine.common.installer"), "")
+    tomli_files = [file.name for file in importlib.resources.files("tomli").iterdir()]
+    tomli_modules = [f"tomli.{name.removesuffix('.py')}" for name in tomli_files if name.endswith(".py")]
+    return empty_packages | {name.removesuffix(".__init__"): _source(name) for name in (*tomli_modules, *MODULES)}
 
 
 def _source(module: str) -> str:

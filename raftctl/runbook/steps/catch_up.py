@@ -1,5 +1,9 @@
 """Waits until a wiped node has caught up: shows progress, and detects a stall.
 
+A leader fences a node that comes back with less data than it has acknowledged, unless the leader has granted that
+node the *permission* to rejoin (`allow_revert`). The permission exists only in that leader's memory, so it is
+granted again after a change of leader.
+
 Source: docs/rejoin.md.
 """
 
@@ -120,7 +124,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
     again = run.poll(math.inf, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
         while not _is_done(observed := run.client.observe(full_timeout_for=[target]), target, until):
-            _check_incarnation(observed, target, incarnation)
+            _check_node(observed, target, incarnation)
             replication = observed.replication(target)
             if replication is not None and replication.state == Flow.REVERTED and not replication.revert_armed:
                 _allow_again(run, observed, target, watch)
@@ -156,7 +160,8 @@ def _is_done(observed: Observation, target: int, until: LogId) -> bool:
     return observed.has_caught_up(target, LAG_SMALL) and is_confirmed and index_of(status.applied) >= until.index
 
 
-def _check_incarnation(observed: Observation, target: int, incarnation: str) -> None:
+def _check_node(observed: Observation, target: int, incarnation: str) -> None:
+    """Check that the node has not failed, and still runs on the data directory with this incarnation."""
     status = observed.status(target)
     if status is not None and status.fatal is not None:
         raise CtlError(

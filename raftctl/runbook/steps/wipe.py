@@ -4,6 +4,9 @@ The problem: a wipe is the one step that destroys data, and raftctl often cannot
 happened. The reply may be lost, raftctl may be killed, and a command of the context may exit with 0 without
 having done anything. Meanwhile a service manager or a person may start the node.
 
+Before a wipe, the node's engine is stopped, and the leader appends a *barrier*. Once enough other voters hold
+that entry, every later leader has all entries up to it, even if the node loses its data.
+
 The simple answer is to wipe again whenever in doubt. But a node that has run since the barrier has
 acknowledged entries that the barrier does not protect, and a second wipe could lose them. The
 opposite answer, to assume that the wipe happened, reports a rejoin of a node that kept its old data.
@@ -120,6 +123,7 @@ def _summary(state: WipeState) -> str:
 
 
 def _has_run_since(run: Run, target: int, order: WipeOrder) -> bool:
+    """Return whether the engine is known to have been started since the order: it runs, or has run and stopped."""
     status = status_if_up(run.client, target)
     return status is not None and (not status.stopped or order.engine_run not in {None, status.engine_run})
 
@@ -168,7 +172,7 @@ def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
 
 
 def check_seen(run: Run, state: WipeState, target: int) -> None:
-    """Ask the running node whether it was wiped.
+    """Check the wipe after the node has been started, and remember that the node has shown it.
 
     Raises:
         CtlError: `not_observed` if the node still has its old data. An undo then leaves the data alone.
@@ -184,7 +188,7 @@ def check_seen(run: Run, state: WipeState, target: int) -> None:
 
 
 def check_wiped(run: Run, state: WipeState, target: int) -> None:
-    """Check that the wipe has happened.
+    """Check the wipe while the engine is still stopped. Once the engine has run, `check_seen` does that.
 
     Raises:
         CtlError: `not_observed` if the node's engine is stopped and the node is not recovering, so it was not
@@ -268,36 +272,57 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
     Raises:
         CtlError: `point_of_no_return` if the node was wiped and the place of the old data is unknown.
     """
-    assert state.wipe_order is not None
+    order = state.wipe_order
+    assert order is not None
     status = status_if_up(run.client, target)
-    is_down = status is None
-    if status is None:
-        # The node may not be wiped yet. The repeated order would then wipe it, which must be allowed and reversible.
-        may_repeat = may_wipe and driver.undoes_wipes
-    else:
-        may_repeat = recovers(status, state.wipe_order)
-    if may_repeat and driver.names_retired and not state.ran_wiped:
+    if _may_repeat_order(state, order, status, driver, may_wipe=may_wipe):
         # If the node were started, it might catch up too far for an undo. So repeat the order, whose reply names the
         # old data.
         try:
-            state.retired_to = driver.wipe(state.wipe_order)
+            state.retired_to = driver.wipe(order)
         except CtlError as error:
             if error.code != "command_failed":
                 raise
             run.note(error.message)
     if not state.retired_to:
-        # Only the running node can tell whether it was wiped, and where its old data is.
-        if is_down:
-            start_for_undo(run, target, driver.start)
-        if not look_for_wipe(run, state, target):
+        was_wiped = _ask_node_for_retired(run, state, target, driver, is_down=status is None)
+        if not was_wiped:
             return False
-        state.ran_wiped |= is_down
-        if not state.retired_to:
-            raise point_of_no_return(f"node {target} was wiped, but the reply with the location of its old data was lost")
-        if is_down and driver.undoes_wipes:
-            run.save()
-            driver.stop()
     run.save()
+    return True
+
+
+def _may_repeat_order(
+    state: WipeState, order: WipeOrder, status: NodeStatus | None, driver: Driver, *, may_wipe: bool
+) -> bool:
+    """Return whether an undo may send the order again to learn where the old data is."""
+    if not driver.names_retired or state.ran_wiped:
+        return False
+    if status is None:
+        # The node may not be wiped yet. The repeated order would then wipe it, which must be allowed and reversible.
+        return may_wipe and driver.undoes_wipes
+    return recovers(status, order)
+
+
+def _ask_node_for_retired(run: Run, state: WipeState, target: int, driver: Driver, *, is_down: bool) -> bool:
+    """Return whether the node itself shows the wipe, and record where its old data is.
+
+    Only a running node can answer. So a node that is down is started, and is stopped again if its data can be
+    restored.
+
+    Raises:
+        CtlError: `point_of_no_return` if the node was wiped and the place of the old data is unknown.
+    """
+    if is_down:
+        start_for_undo(run, target, driver.start)
+    if not look_for_wipe(run, state, target):
+        return False
+    state.ran_wiped |= is_down
+    if not state.retired_to:
+        raise point_of_no_return(f"node {target} was wiped, but the reply with the location of its old data was lost")
+    if is_down and driver.undoes_wipes:
+        run.save()
+        driver.stop()
     return True
 
 
