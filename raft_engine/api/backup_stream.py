@@ -193,7 +193,7 @@ class BackupStream:
         with self._changed:
             if self._spool is None:
                 self._pieces.append((self._made_bytes, piece))
-                # Drop the oldest piece while it ends, where the next one begins, far behind the reader.
+                # Drop the pieces that end far behind the reader. The oldest piece ends at the offset of the second.
                 while len(self._pieces) > 1 and self._pieces[1][0] <= self._read_from - BEHIND_BYTES:
                     self._pieces.popleft()
             self._made_bytes += len(piece)

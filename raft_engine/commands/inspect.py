@@ -109,26 +109,26 @@ def _describe(directory: Path) -> Report:
     done = 0
     total = bytes_to_verify(directory) + state_machine_bytes
 
-    def bar(count: int, _name: str) -> None:
+    def advance(count: int, _name: str) -> None:
         nonlocal done
         done = min(done + count, total)  # a part that changed meanwhile is read twice
-        shown.update(done, total, "bytes verified")
+        bar.update(done, total, "bytes verified")
 
-    with ProgressBar(quiet=not sys.stderr.isatty(), color=False, title="verifying") as shown:
-        description, problems = describe_state_machine(state_machine, _by_bytes(bar, state_machine_bytes))
+    with ProgressBar(quiet=not sys.stderr.isatty(), color=False, title="verifying") as bar:
+        description, problems = describe_state_machine(state_machine, _by_bytes(advance, state_machine_bytes))
         if problems:  # a restore may have replaced the file meanwhile
             description, problems = describe_state_machine(state_machine)
-        return describe(directory, state_machine=(description, problems), progress=bar)
+        return describe(directory, state_machine=(description, problems), progress=advance)
 
 
-def _by_bytes(bar: Progress, size_bytes: int) -> Callable[[int, int], None]:
+def _by_bytes(advance: Progress, size_bytes: int) -> Callable[[int, int], None]:
     """Return a function that converts a number of keys into bytes for the progress bar."""
     reported = 0
 
     def progress(done: int, total: int) -> None:
         nonlocal reported
         now = size_bytes * done // max(total, 1)
-        bar(now - reported, STATE_MACHINE_DIRECTORY)
+        advance(now - reported, STATE_MACHINE_DIRECTORY)
         reported = now
 
     return progress

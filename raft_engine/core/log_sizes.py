@@ -51,14 +51,14 @@ class LogSizes:
     def add(self, last: int, size: int) -> None:
         """Add `size` bytes of entries that end at `last`, to the last step if they fit into it."""
         self.total += size
-        upto = self._upto
-        before_last_step = upto[-2] if len(upto) > 1 else self._purged
-        if upto and self.total - before_last_step <= STEP_BYTES:
+        totals = self._upto
+        before_last_step = totals[-2] if len(totals) > 1 else self._purged
+        if totals and self.total - before_last_step <= STEP_BYTES:
             self._last[-1] = last
-            upto[-1] = self.total
+            totals[-1] = self.total
         else:
             self._last.append(last)
-            upto.append(self.total)
+            totals.append(self.total)
 
     def truncate(self, after: int) -> None:
         """Remove the entries after `after`, and the whole step that contains the cut."""
@@ -84,7 +84,8 @@ class LogSizes:
         """Return the last entry to purge so that at most `bytes_max` of the entries up to `upto`
         remain. Return 0 if nothing needs to be purged.
         """
-        surplus_upto = self.total_at(upto) - bytes_max
-        if surplus_upto <= self._purged:
+        total_to_purge = self.total_at(upto) - bytes_max
+        if total_to_purge <= self._purged:
             return 0
-        return min(self._last[bisect_left(self._upto, surplus_upto)], upto)
+        step = bisect_left(self._upto, total_to_purge)  # the first step whose end reaches that total
+        return min(self._last[step], upto)

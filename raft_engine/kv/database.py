@@ -138,7 +138,7 @@ class Database:
     """An open database, with a connection for the writing thread, and readers that any thread may use.
 
     Attributes:
-        list_reader: The reader for lists, which must not delay the reads of single keys.
+        list_reader: The reader for listings of keys, which must not delay the reads of single keys.
         looked_up: The cache of `listing.counts_after`. The lock of `list_reader` protects it.
         free_pages: By how many pages the file can shrink.
     """
@@ -148,7 +148,7 @@ class Database:
 
         Args:
             cluster_id: Returns the id of the node's cluster, or "" while it has none. Each write
-                records that id.
+                records that id. The default, `str`, always returns "".
 
         Raises:
             Damaged: The file is damaged, or it belongs to another cluster.
@@ -187,7 +187,9 @@ class Database:
             self._checkpointed_bytes = 0
             """The size of the file after the last checkpoint, rounded up to whole pages."""
             self.wal = on_failure.enter_context(closing(WriteAheadLog(path, self._page_bytes, self._files)))
-            if self.wal.has_commit_after(max(0, frames)):
+            # SQLite counts only the frames that its recovery has accepted, so it has dropped any later commit.
+            has_dropped_commits = self.wal.has_commit_after(max(0, frames))
+            if has_dropped_commits:
                 self._check_recovered()
             self.free_pages = _free_pages(writer)
             self.vfs = VerifyingVfs(self._descriptor, self.wal, has_checksums=self.meta.format != UNCHECKED_FORMAT)
@@ -316,7 +318,7 @@ class Database:
         """Run a checkpoint that waits for no view, and return whether it has moved every frame."""
         if self.meta.format != UNCHECKED_FORMAT:
             require_checksums(self._writer, self.path)
-        # Taking the lock waits for a read of a key that began before the commit, and would prevent the checkpoint.
+        # A read of a key that began before the commit would prevent the checkpoint. Taking the lock waits for that read.
         with self._reader.lock:
             self._writer.set_busy_timeout(0)
         _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
@@ -366,7 +368,8 @@ class Database:
             OSError: The file's size cannot be read.
         """
         size = self._files.size(self._descriptor)  # `file_size` would wait until a snapshot transfer has finished its read
-        if size % self._page_bytes and size < self._checkpointed_bytes:
+        ends_within_page = size % self._page_bytes != 0
+        if ends_within_page and size < self._checkpointed_bytes:
             raise damaged_database("the database file is cut short", self.path, offset=size)
 
     # --- reading ----------------------------------------------------------------------------------

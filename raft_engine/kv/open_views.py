@@ -2,6 +2,9 @@
 
 While a view is open, later commits stay in the write-ahead log. When that log grows large, transfers
 continue from a copy. When the disk is about to be full, the views are cancelled.
+
+Two things are called *held*. A held frame is a page in the write-ahead log that a reader keeps from being
+moved into the database file. A held file is that database file, kept unchanged for a transfer.
 """
 
 from __future__ import annotations
@@ -65,25 +68,35 @@ class OpenViews:
     def limit(self, database: Database, *, is_disk_nearly_full: bool) -> None:
         """Release views before the write-ahead log, or the checkpoint that follows, fills the disk.
 
-        The writing thread calls this method after each commit.
+        The writing thread calls this method after each commit. There are three cases:
+
+        - No frames are held. The log may still take up space, so it is truncated if the disk is nearly full.
+        - The disk may lack the space for a checkpoint of the held frames. The views are cancelled, unless
+          they hold very little, and a checkpoint is run at once.
+        - There is space, but the log has grown too large. Each transfer continues from a copy of its held file.
+
+        A listing of keys is a reader too, and could prevent the checkpoint or the truncation. So `shrink`
+        is called with the lock of `list_reader`.
         """
         self._reserved_file.expire()
         held_bytes = database.wal.held.size
-        if not held_bytes:  # no view is in the way, but an emptied log may still take up space
+        if not held_bytes:
             if is_disk_nearly_full and database.wal.size():
-                with database.list_reader.lock:  # a list that holds no frame still prevents the truncation
+                with database.list_reader.lock:  # a listing prevents the truncation even if it holds no frame
                     database.shrink()
             return
         free_bytes = self._state_files.free_bytes()
-        if free_bytes < held_bytes + BULK_RESERVE_BYTES:  # the checkpoint of the held frames may no longer fit
+        if free_bytes < held_bytes + BULK_RESERVE_BYTES:
             if held_bytes > HELD_BACK_BYTES_MIN:
                 self._revoke_all(held_bytes, free_bytes)
-            with database.list_reader.lock:  # a series of lists, as in a deletion, holds frames too
+            with database.list_reader.lock:  # a series of listings, as in a deletion, holds frames too
                 database.shrink()
         elif self._held and self.hold_too_much(database):
             self._reserved_file.release()
-            for held in filter(None, [reference() for reference in self._held]):
-                held.let_go()
+            held_files = [reference() for reference in self._held]
+            for held_file in held_files:
+                if held_file is not None:
+                    held_file.let_go()
 
     def _revoke_all(self, held_bytes: int, free_bytes: int) -> None:
         why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free_bytes >> 20} MiB free"

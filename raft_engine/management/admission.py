@@ -15,7 +15,6 @@ import time
 from collections import Counter, deque
 from collections.abc import Collection, Iterator
 from heapq import nsmallest
-from operator import itemgetter
 from typing import Final, Protocol
 
 from raft_engine.management.problems import ProblemError
@@ -135,20 +134,38 @@ class Admission:
 
     def _longest_idle(self, newcomer: Client, now: float) -> Client | None:
         """Return the best connection to close, or None. The candidates of the last search are used up first."""
-        while True:
-            while self._candidates:
-                since, client = self._candidates.popleft()
-                is_still_idle = client.idle_since == since
-                if is_still_idle and client is not newcomer:
-                    return client
-            if now < self._looked_at + _LOOK_EVERY_S:
-                return None
-            self._looked_at = now
-            idle = [(not client.is_silent, since, client) for client, since in self._idle(now)]
-            # Connections that never sent anything are closed first, because strangers can open such
-            # connections again and again.
-            longest = nsmallest(_CANDIDATES, idle, key=itemgetter(0, 1))
-            self._candidates.extend((since, client) for _, since, client in longest)
+        client = self._next_candidate(newcomer)
+        if client is not None:
+            return client
+        if now < self._looked_at + _LOOK_EVERY_S:
+            return None
+        self._search_candidates(now)
+        return self._next_candidate(newcomer)
+
+    def _next_candidate(self, newcomer: Client) -> Client | None:
+        """Take the first candidate that has not been used since the search, or return None if none is left."""
+        while self._candidates:
+            since, client = self._candidates.popleft()
+            is_still_idle = client.idle_since == since
+            if is_still_idle and client is not newcomer:
+                return client
+        return None
+
+    def _search_candidates(self, now: float) -> None:
+        """Queue idle connections in the order in which they should be closed.
+
+        Connections that never sent anything come first, because strangers can open such connections
+        again and again. Within each group, the connection that has been idle longest comes first.
+        """
+
+        def closing_order(idle: tuple[Client, float]) -> tuple[int, float]:
+            client, since = idle
+            group = 0 if client.is_silent else 1
+            return group, since
+
+        self._looked_at = now
+        first_to_close = nsmallest(_CANDIDATES, self._idle(now), key=closing_order)
+        self._candidates.extend((since, client) for client, since in first_to_close)
 
     def _idle(self, now: float) -> Iterator[tuple[Client, float]]:
         """Yield the connections that may be closed, and since when they are idle."""

@@ -120,6 +120,7 @@ class AuditLog:
         )
 
     def _log_refused(self, client: str) -> None:
+        """Stop counting the refusals of an address, and write one line about those that were counted, if any."""
         self._timers.pop(client).cancel()
         count = self._refused.pop(client)
         last = self._last_refusal.pop(client, None)
@@ -132,11 +133,11 @@ class AuditLog:
         """Write a line if the reloaded files have changed who may use this endpoint."""
         old = set(before.tokens)
         new = set(now.tokens)
-        refuse = sorted(_refused_certificates(now) - _refused_certificates(before))
-        if old != new or refuse:
+        newly_refused = sorted(_refused_certificates(now) - _refused_certificates(before))
+        if old != new or newly_refused:
             granted = sorted(f"{one.role} {one.name}" for one in new - old)
             revoked = sorted(f"{one.role} {one.name}" for one in old - new)
-            self._writing.start(self._write(event="access", granted=granted, revoked=revoked, refuse=refuse))
+            self._writing.start(self._write(event="access", granted=granted, revoked=revoked, refuse=newly_refused))
 
     def note(self, event: str, **facts: object) -> None:
         """Write a line about an event that the node's log also reports. No caller waits for the

@@ -9,8 +9,9 @@ long.
 - Entries that are no longer in memory are first read by a thread.
 
 Snapshots:
-- A thread saves a point (`durable_points`), or writes a snapshot from a view of the state, while more
-  entries are applied.
+- A *point* is a snapshot without data. It records that the state machine's own files durably hold the
+  state up to an entry (see `durable_points`).
+- A thread saves a point, or writes a full snapshot from a view of the state, while more entries are applied.
 - A thread restores a received snapshot. No entries are applied meanwhile.
 - Both kinds of work are abandoned when the engine ends, because the next start does not need them.
 - A point has no data. So a thread that needs the data, for a follower or a backup, takes a view of
@@ -68,8 +69,8 @@ from raft_engine.types.snapshot import SnapshotMeta
 PIECE_ENTRIES = 4096
 PIECE_BYTES = 128 * 1024
 """The size of the records applied in one step: about 4 ms of ordinary writes with the bundled state
-machine, or 24 ms of the shortest bulk operations. Smaller steps would split the answers to a batch,
-and so the next batch."""
+machine, or 24 ms of the shortest bulk operations. With smaller steps, the writers of one batch would
+get their answers at different times, so their next writes would arrive in smaller batches."""
 READ_BYTES = 8 * 1024 * 1024
 LONG_S = 0.05
 """A step of the state machine that occupies the event loop for this long causes a warning. The
@@ -319,32 +320,35 @@ class ApplyWorker:
             self._threads.run(partial(self._save_point, applied, membership), self._built)
             return
 
-        def take_view() -> Iterator[bytes] | SnapshotDeferred:
-            try:
-                with self._gate, snapshot_errors(applied):
-                    return self._state_machine.snapshot()
-            except RaftError as error:
-                return _deferred(error)
-
-        def write(view: Iterator[bytes] | SnapshotDeferred) -> None:
-            if isinstance(view, SnapshotDeferred):
-                self._built(view)
-            else:
-                self._threads.run(partial(self._store, applied, membership, view), self._built)
-
-        def write_and_go_on(view: Iterator[bytes] | SnapshotDeferred) -> None:
-            write(view)
-            self._go_on()
-
         if not self._may_take_long():
             try:
-                write(take_view())
+                self._write_view(applied, membership, self._take_view(applied))
             except NeedsThread:
                 pass  # take the view in a thread instead
             else:
                 return
+
+        def then(view: Iterator[bytes] | SnapshotDeferred) -> None:
+            self._write_view(applied, membership, view)
+            self._go_on()
+
         self._busy = True
-        self._threads.run(take_view, write_and_go_on)
+        self._threads.run(partial(self._take_view, applied), then)
+
+    def _take_view(self, applied: LogId) -> Iterator[bytes] | SnapshotDeferred:
+        """Return a view of the state, or why there is none. Runs on the event loop or in a thread."""
+        try:
+            with self._gate, snapshot_errors(applied):
+                return self._state_machine.snapshot()
+        except RaftError as error:
+            return _deferred(error)
+
+    def _write_view(self, applied: LogId, membership: StoredMembership, view: Iterator[bytes] | SnapshotDeferred) -> None:
+        """Let a thread write the view as a snapshot. If no view could be taken, end the build."""
+        if isinstance(view, SnapshotDeferred):
+            self._built(view)
+        else:
+            self._threads.run(partial(self._store, applied, membership, view), self._built)
 
     def _store(self, applied: LogId, membership: StoredMembership, view: Iterator[bytes]) -> SnapshotMeta | SnapshotDeferred:
         """Write a snapshot, in a thread."""

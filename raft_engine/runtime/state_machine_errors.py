@@ -1,4 +1,4 @@
-"""Marks exceptions of the state machine, with a message that names the operation.
+"""Wraps exceptions of the state machine in errors whose message names the operation.
 
 This module is never compiled: mypyc drops the cause of an exception (`raise … from`), which is
 needed here.
@@ -14,21 +14,21 @@ from raft_engine.errors import Fatal, Panicked, SnapshotDeferred, StorageError
 from raft_engine.storage.interface import NeedsThread
 from raft_engine.types.log_id import LogId
 
-_NOT_THE_MACHINES = (Fatal, StorageError, OSError, SnapshotDeferred, NeedsThread)
+_UNWRAPPED_ERRORS = (Fatal, StorageError, OSError, SnapshotDeferred, NeedsThread)
 """The errors that pass unchanged, because they come from storage or are part of the state machine's contract."""
 
 logger = logging.getLogger("raft_engine.engine")
 
 
 def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None:
-    """Raise `Panicked` if `error` is the state machine's own, and name the operation `what`.
+    """Raise `Panicked` if `error` is the state machine's own, and otherwise return.
 
-    For an error in `_NOT_THE_MACHINES`, return, so that the caller can raise it unchanged.
+    After a return, the caller raises `error` unchanged. `what` names the operation for the message.
 
     Raises:
         Panicked: The state machine raised an exception or broke its contract.
     """
-    if not isinstance(error, _NOT_THE_MACHINES):
+    if not isinstance(error, _UNWRAPPED_ERRORS):
         message = f"the state machine raised {type(error).__name__} on {what()}: {error}"
         raise Panicked(f"{message}; its state may be wrong, so the node stops") from error
 
@@ -56,14 +56,14 @@ class SnapshotFailed(SnapshotDeferred):
 
 @contextlib.contextmanager
 def snapshot_errors(applied: LogId) -> Iterator[None]:
-    """Mark the exceptions of building a snapshot.
+    """Wrap the state machine's own exceptions in `SnapshotFailed` while a snapshot is built.
 
     Raises:
         SnapshotFailed: The state machine raised an exception during the snapshot.
     """
     try:
         yield
-    except _NOT_THE_MACHINES:
+    except _UNWRAPPED_ERRORS:
         raise
     except Exception as error:
         detail = f"the state machine raised {type(error).__name__} on creating its snapshot at {applied}: {error}"
@@ -72,6 +72,6 @@ def snapshot_errors(applied: LogId) -> Iterator[None]:
 
 
 def with_snapshot_errors(chunks: Iterable[bytes], applied: LogId) -> Iterator[bytes]:
-    """Yield the state machine's `chunks`, and mark the exceptions that the iterator raises."""
+    """Yield the state machine's `chunks`, and wrap the iterator's exceptions as `snapshot_errors` does."""
     with snapshot_errors(applied):
         yield from chunks

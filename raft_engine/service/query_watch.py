@@ -121,13 +121,21 @@ class QueryWatch:
 
     def _is_current(self, data: bytes, caller: _Waiting) -> bool:
         """Return whether the caller has the result of the latest run, and no entry was applied since that run."""
-        return not self._is_timed and self._runs.get(hash(data)) == (self._applied(), hash(caller.fingerprint))
+        if self._is_timed:  # the result may have changed without an entry
+            return False
+        return self._runs.get(hash(data)) == (self._applied(), hash(caller.fingerprint))
 
     def _pause(self, seconds: float) -> None:
         """Add to the pause before the next query. A pause may begin up to `CREDIT_S` in the past."""
-        self._pause_until = max(self._pause_until, time.monotonic() - CREDIT_S) + min(seconds, PAUSE_MAX_S)
+        begins_at = max(self._pause_until, time.monotonic() - CREDIT_S)
+        self._pause_until = begins_at + min(seconds, PAUSE_MAX_S)
+
+    def _stalest_first(self) -> list[bytes]:
+        """Return the waiting queries: first those without a known run, then the others by the applied index of their run."""
+        return sorted(self._waiting, key=lambda data: self._runs.get(hash(data), ()))
 
     async def _run(self) -> None:
+        """Pass over the waiting queries whenever their results may have changed, until the task is cancelled."""
         while True:
             await asyncio.sleep(self._pause_until - time.monotonic())
             woken = self._results.watch()
@@ -135,13 +143,14 @@ class QueryWatch:
             spent_s = 0.0
             if len(self._runs) > RUNS_MAX:
                 self._runs.clear()
-            for data in sorted(self._waiting, key=lambda data: self._runs.get(hash(data), ())):  # the oldest run first
+            for data in self._stalest_first():
                 spent_s += await self._answer(data)
                 if not self._is_timed:  # timed queries are short, and pause together
                     await asyncio.sleep(self._pause_until - time.monotonic())
             self._pause(PAUSE_MIN_S)
             # Wait for an entry. Without one, run again only for timed queries, or after a change of the leader.
-            while not await wait_set(woken, min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)):
+            check_every_s = min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)
+            while not await wait_set(woken, check_every_s):
                 if self._is_timed or self._leader() != leader:
                     break
 
@@ -158,8 +167,8 @@ class QueryWatch:
 
         def run(machine: Any) -> tuple[Reply, bytes, float]:
             begun = clock()
-            reply = machine.raft_query(data, members)
-            return reply, fingerprint(reply.value), clock() - begun
+            result = machine.raft_query(data, members)
+            return result, fingerprint(result.value), clock() - begun
 
         if not all(self._is_current(data, caller) for caller in callers.values()):
             self._running = data
@@ -170,6 +179,24 @@ class QueryWatch:
                 reply = error
             self._running = None
             self._pause(spent_s * BUSY_PAUSE + (PAUSE_MIN_S if may_take_long else 0))
+        self._settle_callers(callers, applied, reply, new_fingerprint)
+        return spent_s
+
+    def _settle_callers(
+        self,
+        callers: dict[asyncio.Future[Reply | Exception | None], _Waiting],
+        applied: int,
+        reply: Reply | Exception | None,
+        new_fingerprint: bytes | None,
+    ) -> None:
+        """End the wait of each caller who lacks `reply`, or for whom this node may miss changes.
+
+        Args:
+            applied: The applied index before the query ran.
+            reply: What the query returned or raised, or None if it did not need to run.
+            new_fingerprint: The fingerprint of the result. After an exception it is None, so every
+                caller lacks the reply.
+        """
         leader = self._leader()
         applied = min(applied, self._applied())
         for changed, caller in callers.items():
@@ -180,5 +207,4 @@ class QueryWatch:
             elif reply is not None and new_fingerprint != caller.fingerprint:
                 settle(changed, reply)
                 if self._is_timed:
-                    self._pause_until = 0.0
-        return spent_s
+                    self._pause_until = 0.0  # gives the watch its full `CREDIT_S` again

@@ -9,9 +9,10 @@ A backup is written and read sequentially in one pass, so it may come through a 
 of the snapshot is in memory.
 The checksum after the data follows etcd's `snapshot save`.
 
-Only `raft-engine backup` writes `committed` and `term_ends`, the latter for the latest 1,000 terms. The
-id of its snapshot begins with `offline-`. `left_out` has the `count` of the damaged keys, and their
-known names in base64. `program` names the program that wrote the backup.
+The description is a `BackupDescription`. Only `raft-engine backup`, which reads the directory of a stopped
+node, writes the fields `committed` and `term_ends`, the latter for the latest 1,000 terms. The id of the
+snapshot in such a backup begins with `offline-`. The field `left_out` has the `count` of the damaged keys,
+and their known names in base64. The field `program` names the program that wrote the backup.
 """
 
 from __future__ import annotations
@@ -254,7 +255,7 @@ class BackupReader:
                 path=path,
             )
         if self.description.committed is None and self.snapshot.snapshot_id.startswith(OFFLINE_SNAPSHOT):
-            # version 0.2 did not record it
+            # An offline backup of version 0.2 lacks `committed`, so no entry is known to be committed.
             self.description = msgspec.structs.replace(self.description, committed=BEFORE_LOG)
 
     @property
@@ -287,7 +288,7 @@ class BackupReader:
 
     @staticmethod
     def describe(read: Callable[[int], bytes], path: str) -> tuple[BackupDescription, bytes]:
-        """Return the description and its bytes.
+        """Return the description, and all bytes of the header that contains it.
 
         Raises:
             Damaged: The backup is corrupt or incomplete.

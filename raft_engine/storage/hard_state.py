@@ -34,10 +34,10 @@ HARD_STATE_MAGIC: Final = b"RAFTHARD"
 
 
 class Generations(msgspec.Struct, frozen=True):
-    """The generations that belong to the vote: see `generations`.
+    """The names of the logs that belong to the vote. The module `generations` explains them.
 
-    `generation` belongs to the current log, and is "" if the node was never wiped. `retired`
-    belongs to the log retired by the wipe that the node is recovering from, and is "" if no log may
+    `generation` names the current log, and is "" if the node was never wiped. `retired`
+    names the log put aside by the wipe that the node is recovering from, and is "" if no log may
     be restored.
     """
 
@@ -91,7 +91,7 @@ class HardStateFile:
         """Replace the hard state, and the generations if they are given. The change is durable
         after `sync`.
 
-        If the node is not recovering, no retired log may be restored.
+        A retired log may be restored only during a recovery, so a hard state without one clears `retired`.
         """
         stored = stored or self.generations
         if hard_state.recovery is None and stored.retired:
@@ -105,8 +105,12 @@ class HardStateFile:
     def forbid_restore(self, last: LogIndex) -> None:
         """Forbid restoring the retired log if the current log is about to grow beyond the barrier.
 
-        `last` is the index at which the current log will end. The retired log would lack the
-        entries that are acknowledged from then on. `generations` explains the terms.
+        The retired log is the one that a wipe has put aside. The barrier, `recovery.until`, is an entry
+        that the leader wrote after this node had stopped for the wipe. Once the node acknowledges an entry
+        beyond the barrier, restoring the retired log would lose that entry.
+
+        Args:
+            last: The index at which the current log will end.
         """
         recovery = self.value.recovery
         if self.generations.retired and recovery is not None and last > recovery.until.index:

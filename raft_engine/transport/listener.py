@@ -276,8 +276,8 @@ class Listener:
         if stale:
             self.warnings.warn("a peer on an older copy of its data directory is refused", f"{peer}: {stale}", peer)
             reason = f"{me} refuses {peer}: {stale}"
-            # `is_stale` fences the peer. An excluded node must not do that, because its own knowledge
-            # may come from an older copy.
+            # `is_stale` fences the peer. If this node is muted, it must not fence anyone: it is itself
+            # excluded from the cluster, and what it knows of the peer may come from an older copy.
             self._reply_and_end(connection, Refused(reason, is_stale=not self.identity.boots.is_muted()))
             return
         if not connection.is_open:
@@ -290,16 +290,24 @@ class Listener:
         self._close_predecessor(connection, hello, peer)
         self._by_peer[peer] = (connection, FrameWriter(me, peer))
         self._boots[connection] = hello.boots
-        receive = functools.partial(self.reporter.frame_received, FrameReader(peer, me), peer)
-        if not self.knows_members():  # this node follows an unverified boot, but does not vote for it
-
-            def counts(message: Message) -> bool:
-                return not isinstance(message, VoteRequest) or self.identity.boots.is_known(peer, hello.boots)
-
-            receive = functools.partial(receive, counts=counts)
-        connection.frames_from_now_on(receive, FRAME_BYTES_MAX)
+        connection.frames_from_now_on(self._receiver_for(hello, peer, me), FRAME_BYTES_MAX)
         connection.carries_appends = True
         connection.send(encode_handshake(self.identity.welcome()))
+
+    def _receiver_for(self, hello: PeerHello, peer: PeerId, me: PeerId) -> Callable[[bytes], None]:
+        """Return the function that handles the frames of an admitted peer.
+
+        A node that knows no members may have admitted a boot that it could not verify. It follows such
+        a boot, but ignores the boot's vote requests until the boot is verified.
+        """
+        receive = functools.partial(self.reporter.frame_received, FrameReader(peer, me), peer)
+        if self.knows_members():
+            return receive
+
+        def counts(message: Message) -> bool:
+            return not isinstance(message, VoteRequest) or self.identity.boots.is_known(peer, hello.boots)
+
+        return functools.partial(receive, counts=counts)
 
     def _close_predecessor(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
         """Close the earlier connection of a peer that has opened `connection`, if there is one."""

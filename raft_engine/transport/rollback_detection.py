@@ -40,7 +40,7 @@ from typing import Final
 from raft_engine.types.ids import NEVER_STARTED, Boot, Lineage, PeerId, why_not_descended
 
 INCARNATIONS_KEPT: Final = 8
-"""Of how many incarnations of one node the boots are kept. The one heard of longest ago is forgotten first."""
+"""The most incarnations of one node whose boots are kept. The one recorded longest ago is forgotten first."""
 KNOWN_MAX: Final = 1024
 """The number of incarnations of all nodes that are kept. Further incarnations are ignored."""
 
@@ -152,15 +152,24 @@ class Boots:
             return why
         newest = lineage[0]
         is_new = self._known.get(peer) != newest
-        last_participant = self._last_participant(peer)
-        took_part = None  # stays None if the newest boot itself has participated
-        if is_unconfirmed and last_participant != newest:
-            took_part = last_participant or NEVER_STARTED
-        if is_new or self._took_part.get(peer) != took_part:
-            self._remember(peer, newest, took_part)
+        original = self._boot_of_original(peer, newest) if is_unconfirmed else None
+        if is_new or self._took_part.get(peer) != original:
+            self._remember(peer, newest, took_part=original)
         if is_new:
             self.on_learned(peer, newest)
         return ""
+
+    def _boot_of_original(self, peer: PeerId, unconfirmed: Boot) -> Boot | None:
+        """Return the boot from which later boots of `peer` must descend, while `peer` runs on an unconfirmed copy.
+
+        The original directory may still be put back, so this is the last boot that participated. If no
+        such boot is known, it is `NEVER_STARTED`, from which every boot descends. The result is None if
+        `unconfirmed` itself is known to have participated, because the original is then outdated.
+        """
+        last_participant = self._last_participant(peer)
+        if last_participant == unconfirmed:
+            return None
+        return last_participant or NEVER_STARTED
 
     def takes_part(self, peer: PeerId, boot: Boot) -> None:
         """Record that this boot of `peer` participates, or is about to. The original directory,

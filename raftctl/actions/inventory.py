@@ -42,6 +42,7 @@ class Inventory(NamedTuple):
 
 
 def take_inventory(session: Session, folder: CertificateFolder, observed: Observation) -> Inventory:
+    """Return the members, and what each other machine of the directory is."""
     in_use = {one.node_id: one.url for one in machines_in_use(folder)}
     notes = notes_of(folder)
     described = {node: one.url for node, one in machines_of(folder).items()}
@@ -54,11 +55,7 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
     others = {node: url for node, url in sorted(urls.items()) if node not in members}
     answers = ask_nodes(session, observed, others)
 
-    former = notes.former | remembered_members(session, observed).keys()
-    former |= {node for node, answer in answers.items() if _has_left(answer, observed)}
-    former |= _succeeded(others, members)
-    if others.keys() - former:
-        former |= _removed_in_history(session, observed)
+    former = _former_members(session, observed, notes.former, members, others, answers)
 
     inventory = Inventory(members=members, new={}, removed={}, unclear={}, answering=answers.keys() & former)
     for node, url in others.items():
@@ -69,6 +66,29 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
         else:
             inventory.unclear[node] = url
     return inventory
+
+
+def _former_members(
+    session: Session,
+    observed: Observation,
+    recorded: set[int],
+    members: Mapping[int, str],
+    others: Mapping[int, str],
+    answers: Mapping[int, NodeStatus | CtlError],
+) -> set[int]:
+    """Return the nodes for which there is evidence that they have been members. Present members may be among them.
+
+    Args:
+        recorded: The nodes that the directory records as former members.
+        others: The URLs of the machines that are not members.
+        answers: The answers of those machines.
+    """
+    former = recorded | remembered_members(session, observed).keys()
+    former |= {node for node, answer in answers.items() if _has_left(answer, observed)}
+    former |= _replaced_by_members(others, members)
+    if others.keys() - former:  # reading the history takes further requests
+        former |= _removed_in_history(session, observed)
+    return former
 
 
 def is_in_context(session: Session, url: str) -> bool:
@@ -130,7 +150,7 @@ def _member_urls(
     }
 
 
-def _succeeded(others: Mapping[int, str], members: Mapping[int, str]) -> set[int]:
+def _replaced_by_members(others: Mapping[int, str], members: Mapping[int, str]) -> set[int]:
     """Return the nodes whose URL now belongs to a member with a higher id."""
     return {node for node, url in others.items() if any(member > node and members[member] == url for member in members)}
 

@@ -33,15 +33,14 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
         return
     if flags.context:
         # `-c CLUSTER` also works in a fresh clone, in which that context does not exist yet.
-        is_name_of_cluster = flags.context.lower() in context_names(folder)[:1]
-        if is_name_of_cluster and flags.context not in read_config().contexts:
+        if _is_name_of_cluster(flags.context, folder) and flags.context not in read_config().contexts:
             _derive(session, folder, flags.context)
         return
-    if present := _present_context(settings, folder):
-        if present != settings.context_name:
-            session.switch_context(present)
+    if existing := _existing_context(settings, folder):
+        if existing != settings.context_name:
+            session.switch_context(existing)
         return
-    if folder.machines and not variable("ENDPOINT") and not _reaches(settings, folder):
+    if folder.machines and not variable("ENDPOINT") and not _matches_without_ca(settings, folder):
         free = [name for name in context_names(folder) if name not in read_config().contexts]
         _derive(session, folder, free[0] if free else None)
         return
@@ -49,10 +48,17 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
     choose_folder(Settings(flags.but(context=settings.context_name)), folder.path)
 
 
-def _present_context(settings: Settings, folder: CertificateFolder) -> str | None:
+def _is_name_of_cluster(name: str, folder: CertificateFolder) -> bool:
+    """Return whether `name` is the name of the directory's cluster, which is the first choice for its context."""
+    names = context_names(folder)
+    return bool(names) and name.lower() == names[0]
+
+
+def _existing_context(settings: Settings, folder: CertificateFolder) -> str | None:
     """Return the context of this copy of the directory, or else one that trusts its CA, such as an imported one."""
     if own := context_of(folder):
-        return own[0]
+        own_name, _entry = own
+        return own_name
     if variable("ENDPOINT"):
         return None
     if settings.context_name and has_authority_of(folder, settings):
@@ -64,12 +70,13 @@ def _present_context(settings: Settings, folder: CertificateFolder) -> str | Non
     return None
 
 
-def _reaches(settings: Settings, folder: CertificateFolder) -> bool:
-    """Return whether a context that names no CA is for the directory's machines."""
+def _matches_without_ca(settings: Settings, folder: CertificateFolder) -> bool:
+    """Return whether the context names one of the directory's machines, and no CA."""
     return _shares_machine(settings, folder) and settings.cacert is None
 
 
 def _shares_machine(settings: Settings, folder: CertificateFolder) -> bool:
+    """Return whether there is a context, and one of its endpoints is a machine of the directory."""
     places = {one.place for one in machines_of(folder).values()}
     return settings.context_or_none is not None and not places.isdisjoint(map(host_and_port, settings.endpoints_or_none))
 

@@ -20,9 +20,9 @@ def _rejoin(params: Mapping[str, Any]) -> Runbook:
     return RejoinBlank(typed) if typed.blank else Rejoin(typed)
 
 
-def _of(runbook: str, kind: str) -> Callable[[Mapping[str, Any]], Runbook]:
+def _of(runbook_class: str, params_class: str) -> Callable[[Mapping[str, Any]], Runbook]:
     """Return the factory of a runbook, given the names of its class and of the class of its parameters."""
-    return lambda params: _load(runbook)(msgspec.convert(params, _load(kind), strict=False))
+    return lambda params: _load(runbook_class)(msgspec.convert(params, _load(params_class), strict=False))
 
 
 def _load(name: str) -> Any:

@@ -35,7 +35,9 @@ import msgspec
 from raft_engine.service.state_machine import ServedMachine
 
 SLICE: Final = 1000
-"""The number of items for one call into C, which holds the GIL. The number must be even."""
+"""The number of items for one call into C, which holds the GIL. The number must be even, because the
+parts of a dictionary are its keys and values in turn.
+"""
 SCALARS: Final = frozenset({NoneType, bool, int, float, str, bytes})
 
 
@@ -63,6 +65,8 @@ class SortedSet(set[Any]):
 
 
 def _keep_sorted(name: str) -> None:
+    """Override the method `name` of `SortedSet`, so that it returns a `SortedSet` and not a plain set."""
+
     def operation(self: SortedSet, *others: Any) -> Any:
         result = getattr(set, name)(self, *others)
         return result if result is NotImplemented else SortedSet(result)
@@ -78,8 +82,13 @@ for _name in ("or", "and", "sub", "xor", "ror", "rand", "rsub", "rxor"):
 
 def in_order(items: set[Any] | frozenset[Any]) -> Iterator[Any]:
     """Yield the items of a set in an order that is the same in every process."""
-    rest = set.__iter__(items) if isinstance(items, set) else frozenset.__iter__(items)
-    return sorted_in_slices(rest, lambda types: None if types in ({str}, {int}, {bytes}) else rank)
+    unsorted = set.__iter__(items) if isinstance(items, set) else frozenset.__iter__(items)
+    return sorted_in_slices(unsorted, _sort_key_for)
+
+
+def _sort_key_for(types: set[type]) -> Callable[[Any], Any] | None:
+    """Return the key function for items of these types, or None if the items can be compared directly."""
+    return None if types in ({str}, {int}, {bytes}) else rank
 
 
 def sorted_in_slices(items: Iterator[Any], key_for: Callable[[set[type]], Callable[[Any], Any] | None]) -> Iterator[Any]:
@@ -139,7 +148,9 @@ class Kind(NamedTuple):
 
 
 def _pairs(value: Any) -> Iterable[Any]:
-    return chain.from_iterable((OrderedDict if isinstance(value, OrderedDict) else dict).items(value))
+    """Return the keys and values of a dictionary in turn. An `items` method of a subclass is not called."""
+    items: Iterable[Any] = OrderedDict.items(value) if isinstance(value, OrderedDict) else dict.items(value)
+    return chain.from_iterable(items)
 
 
 def _fill_dict(value: Any, parts: list[Any], first: int = 0) -> None:
@@ -174,22 +185,28 @@ def _clock(value: datetime | time) -> tuple[Any, ...]:
     return value.hour, value.minute, value.second, value.microsecond, _zone(value), value.fold
 
 
-def _called(cls: Any, parts: list[Any], **options: Any) -> Any:
-    """Create a value. Where the built-in type allows it, the constructor of a subclass does not run."""
+def _construct(cls: Any, parts: list[Any], **options: Any) -> Any:
+    """Create a value of a class in `KINDS`, or of a subclass, with its parts as the arguments.
+
+    A subclass may have a constructor with other parameters. So if the base class does all its work in
+    `__new__`, only that method is called.
+    """
     base: Any = cls if cls in KINDS else next(base for base in cls.__mro__ if base in KINDS)
-    return base.__new__(cls, *parts, **options) if base.__init__ is object.__init__ else cls(*parts, **options)
+    if base.__init__ is object.__init__:
+        return base.__new__(cls, *parts, **options)
+    return cls(*parts, **options)
 
 
 def _folded(cls: Any, parts: list[Any]) -> Any:
     """Create a time or datetime. Its last part is `fold`, which must be passed by name."""
-    return _called(cls, parts[:-1], fold=parts[-1])
+    return _construct(cls, parts[:-1], fold=parts[-1])
 
 
 def _as_text(name: str) -> Kind:
-    return Kind(name, lambda value: (str(value),), _called)
+    return Kind(name, lambda value: (str(value),), _construct)
 
 
-def _derived(base: Any, parts: Callable[[Any], Iterable[Any]]) -> Kind:
+def _scalar_subclass(base: Any, parts: Callable[[Any], Iterable[Any]]) -> Kind:
     """Return the kind of a scalar's subclasses."""
     return Kind(base.__name__, parts, lambda cls, parts: base.__new__(cls, _only(base, parts)))
 
@@ -203,13 +220,23 @@ def _only(cls: type, parts: list[Any]) -> Any:
     return parts[0]
 
 
+def _enum_parts(member: Any) -> tuple[Any, ...]:
+    """Return `(value,)` for a member whose value is a scalar, and `(None, name)` for any other member."""
+    if type(member.value) in SCALARS:
+        return (member.value,)
+    return None, member.name
+
+
+def _enum_member(cls: Any, parts: list[Any]) -> Any:
+    """Return the member that a result of `_enum_parts` stands for."""
+    if len(parts) == 1:
+        return cls(parts[0])
+    return cls[parts[1]]
+
+
 OBJECT: Final = Kind("object", lambda _: (), fill=lambda _value, _parts: None)
 STRUCT: Final = Kind("struct", lambda _: ())
-ENUM: Final = Kind(
-    "enum",
-    lambda member: (member.value,) if type(member.value) in SCALARS else (None, member.name),
-    lambda cls, parts: cls(parts[0]) if len(parts) == 1 else cls[parts[1]],
-)
+ENUM: Final = Kind("enum", _enum_parts, _enum_member)
 _ADDRESSES: Final = [
     getattr(ipaddress, f"IPv{version}{what}") for version in (4, 6) for what in ("Address", "Network", "Interface")
 ]
@@ -231,27 +258,27 @@ KINDS: Final[dict[type, Kind]] = {
     SimpleNamespace: OBJECT._replace(name="SimpleNamespace"),
     tuple: Kind("tuple", tuple.__iter__, tuple.__new__),
     frozenset: Kind("frozenset", in_order, frozenset.__new__),
-    str: _derived(str, lambda value: (str.__str__(value),)),
-    int: _derived(int, lambda value: (int.__int__(value),)),
-    float: _derived(float, lambda value: (float.__float__(value),)),
-    bytes: _derived(bytes, lambda value: (bytes(value),)),
-    complex: Kind("complex", lambda value: (value.real, value.imag), _called),
-    range: Kind("range", lambda value: (value.start, value.stop, value.step), _called),
+    str: _scalar_subclass(str, lambda value: (str.__str__(value),)),
+    int: _scalar_subclass(int, lambda value: (int.__int__(value),)),
+    float: _scalar_subclass(float, lambda value: (float.__float__(value),)),
+    bytes: _scalar_subclass(bytes, lambda value: (bytes(value),)),
+    complex: Kind("complex", lambda value: (value.real, value.imag), _construct),
+    range: Kind("range", lambda value: (value.start, value.stop, value.step), _construct),
     Decimal: _as_text("Decimal"),
-    Fraction: Kind("Fraction", lambda value: (value.numerator, value.denominator), _called),
+    Fraction: Kind("Fraction", lambda value: (value.numerator, value.denominator), _construct),
     UUID: _as_text("UUID"),
     PurePosixPath: _as_text("PurePosixPath"),
     PosixPath: _as_text("PosixPath"),
     **{cls: _as_text(cls.__name__) for cls in _ADDRESSES},
-    date: Kind("date", lambda value: (value.year, value.month, value.day), _called),
+    date: Kind("date", lambda value: (value.year, value.month, value.day), _construct),
     time: Kind("time", _clock, _folded),
     datetime: Kind("datetime", lambda value: (value.year, value.month, value.day, *_clock(value)), _folded),
-    timedelta: Kind("timedelta", lambda value: (value.days, value.seconds, value.microseconds), _called),
-    timezone: Kind("timezone", lambda value: value.__getinitargs__(), _called),
-    ZoneInfo: Kind("ZoneInfo", lambda value: (value.key,), _called),
-    msgspec.msgpack.Ext: Kind("Ext", lambda value: (value.code, bytes(value.data)), _called),
-    msgspec.Raw: Kind("Raw", lambda value: (bytes(value),), _called),
-    memoryview: Kind("memoryview", lambda value: (bytes(value),), _called),
+    timedelta: Kind("timedelta", lambda value: (value.days, value.seconds, value.microseconds), _construct),
+    timezone: Kind("timezone", lambda value: value.__getinitargs__(), _construct),
+    ZoneInfo: Kind("ZoneInfo", lambda value: (value.key,), _construct),
+    msgspec.msgpack.Ext: Kind("Ext", lambda value: (value.code, bytes(value.data)), _construct),
+    msgspec.Raw: Kind("Raw", lambda value: (bytes(value),), _construct),
+    memoryview: Kind("memoryview", lambda value: (bytes(value),), _construct),
     msgspec.UnsetType: Kind("UNSET", lambda _: (), lambda _cls, _parts: msgspec.UNSET),
     functools.partial: Kind(
         "partial",
@@ -298,7 +325,11 @@ def kind_of(cls: type) -> Kind | None:
 
 @functools.lru_cache(maxsize=1024)
 def has_identity(cls: type) -> bool:
-    """Return whether it matters that two places hold the same instance, as opposed to equal instances."""
+    """Return whether it matters that two places hold the same instance, as opposed to equal instances.
+
+    It matters for a struct or dataclass, unless that is frozen and compared by value. For any other class,
+    it matters if the instances are mutable, which their kind shows by having `fill`.
+    """
     kind = kind_of(cls)
     config = getattr(cls, "__struct_config__" if kind is STRUCT else "__dataclass_params__", None)
     if config is not None:
@@ -315,13 +346,17 @@ def layout_of(cls: type) -> tuple[tuple[str, ...], frozenset[str]] | None:
         return None
     members = [item for base in reversed(cls.__mro__) if base not in KINDS for item in vars(base).items()]
     slots = tuple(name for name, member in members if isinstance(member, MemberDescriptorType))
-    return slots, frozenset(name for name, member in members if isinstance(member, functools.cached_property))
+    cached = frozenset(name for name, member in members if isinstance(member, functools.cached_property))
+    return slots, cached
 
 
 def slots_of(cls: type) -> tuple[str, ...]:
     """Return the fields of a class that are not stored in a `__dict__`."""
     layout = layout_of(cls)
-    return () if layout is None else layout[0]
+    if layout is None:
+        return ()
+    slots, _cached = layout
+    return slots
 
 
 def fields_of(value: Any) -> dict[str, Any]:

@@ -15,8 +15,8 @@ second page of the last batch and lost the first.
 
 A segment of version 2 reuses the file of a purged segment, so a valid record in it may be left over
 from that earlier use. There, a record is accepted only in two cases: its whole batch matches the batch's
-seal, or seals or marks say that the record was durable. The second case is needed because a truncation
-may cut a batch.
+seal, or a later seal or the file `log/marks` says that the record was durable. The second case is needed
+because a truncation may cut a batch.
 
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
@@ -156,7 +156,12 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     ignored.
 
     This is a single loop, as a call per record would double the duration of a restart with a
-    million entries.
+    million entries. Each turn handles the data at `offset` in up to four steps:
+
+    1. If it is a seal, note what the seal says and skip it.
+    2. If it may be left over from an earlier use of the file, end the scan.
+    3. If it is not a valid record with the next index, set `reason` and end the scan.
+    4. Otherwise add the record to the result.
 
     Args:
         durable_upto: The entries up to this index were durable, whatever the seals say.
@@ -177,10 +182,10 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     offset = SEGMENT_HEADER_BYTES
     index = int(header.first_index)
     data_end = scan.data_end
-    fresh_until = offset if is_reused else data_end  # a record before this offset is not from an earlier use
-    written = offset  # the end of the last batch that a seal announces
-    batch = 0  # the size of the announced batch, until its first record is read
-    run = (-1, -1)  # the term and the leader of the last record
+    trusted_until = offset if is_reused else data_end  # no leftovers lie before this offset
+    announced_end = offset  # the end of the last batch that a seal announces
+    unread_batch_bytes = 0  # the size of the batch that the last seal announces, or 0 once a record of it is read
+    run_leader = (-1, -1)  # the term and the leader of the last record
     term_min = header.previous.term
     last_index = index + len(data) if upto is None else upto  # without `upto`, a limit that is never reached
     last_header_at = len(data) - HEADER_BYTES
@@ -202,20 +207,21 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
             if seal is not None:
                 scan.durable = max(scan.durable, seal.durable)
                 offset += seals.size
-                written = offset + seal.batch_bytes
-                batch = seal.batch_bytes
-                if batch and seals.is_whole(data, offset, seal):
-                    fresh_until = written
+                announced_end = offset + seal.batch_bytes
+                unread_batch_bytes = seal.batch_bytes
+                if unread_batch_bytes and seals.is_whole(data, offset, seal):
+                    trusted_until = announced_end
                 continue
-        if offset >= fresh_until and index > durable_upto:
+        if offset >= trusted_until and index > durable_upto:
             # These bytes may be left from the file's earlier use. They count only if a later seal
             # says that they were durable. Otherwise the segment's records end here.
             later_seals = seals.after(data, offset)
-            written = max(written, later_seals.written)
+            announced_end = max(announced_end, later_seals.written)
             if later_seals.durable <= offset:
-                reason = "the batch was cut short" if batch else ""
+                if unread_batch_bytes:  # without an announced batch, this is the regular end of the segment
+                    reason = "the batch was cut short"
                 break
-            fresh_until = later_seals.durable
+            trusted_until = later_seals.durable
         if offset > last_header_at:
             reason = "the record is cut short"
             break
@@ -243,21 +249,22 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 reason = f"the membership cannot be read: {error}"
                 break
             scan.memberships.append(StoredMembership(LogId(Term(term), NodeId(node_id), LogIndex(index)), membership))
-        if (term, node_id) != run:
-            run = (term, node_id)
+        if (term, node_id) != run_leader:
+            run_leader = (term, node_id)
             term_min = term
             scan.runs.append(LogRun(LogIndex(index), Term(term), NodeId(node_id)))
         add_offset(offset)
-        batch = 0
+        unread_batch_bytes = 0
         offset += length
         index += 1
         scan.end = offset
     if scan.runs:
         scan.last = LogId(scan.runs[-1].term, scan.runs[-1].node_id, LogIndex(index - 1))
     if is_reused:
-        scan.data_end = min(len(data), max(written, scan.end))
+        scan.data_end = min(len(data), max(announced_end, scan.end))
     if reason:
-        scan.problem = Problem(reason, offset, LogIndex(index), is_rot=seals.after(data, offset).durable > offset)
+        was_durable = seals.after(data, offset).durable > offset
+        scan.problem = Problem(reason, offset, LogIndex(index), is_rot=was_durable)
     return scan
 
 

@@ -128,7 +128,8 @@ class Drain(Runbook):
         return summary
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
-        had_other_setting = self.state.campaigned != self.params.undo  # only `--undo` wants the node to campaign
+        should_campaign = self.params.undo
+        had_other_setting = self.state.campaigned != should_campaign
         changed = had_other_setting or self.state.handed_to is not None
         return {"undo": self.params.undo, "handed_to": self.state.handed_to, "changed": changed}
 
