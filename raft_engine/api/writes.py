@@ -193,6 +193,7 @@ class Writes(Requests):
         return self._begin(None, expect)
 
     def _begin(self, data: bytes | None, expect: Expectation) -> PendingWrite:
+        """Begin a write from the caller's event loop. If `data` is None, the entry is blank."""
         self._check_running()
         expect = expectation("expect", expect)
         try:

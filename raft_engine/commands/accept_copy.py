@@ -69,12 +69,16 @@ def run(options: argparse.Namespace) -> int:
                 hint="to move the node here, stop that process and copy its directory again",
             )
         _refuse_if_outdated(path, identity, evidence.outdated)
-        if evidence.knows_members and not (evidence.silent or evidence.on_copies):
+        # A voter can confirm the copy only if it answers, and does not run on a copy itself.
+        voters_can_confirm = evidence.knows_members and not evidence.silent and not evidence.on_copies
+        if voters_can_confirm:
             say(f"nothing was changed: start node {node_id}, and the other voters will confirm this copy")
             return DONE
         if not _confirmed(options, cluster, _question(node_id, evidence)):
             return not_confirmed(options)
-        if identity.copied is Copied.RUNNING:  # the copy may be the newest, and still be torn
+        if identity.copied is Copied.RUNNING:
+            # Even the newest copy may be inconsistent if its files were being written while they were copied. The
+            # note makes the node distrust its state until it has been compared with that of the other nodes.
             directory = data_dir.state_machine_path
             write_note(directory, msgspec.structs.replace(read_note(directory), is_copy=True))
         data_dir.accept_copy()
@@ -119,7 +123,7 @@ def _gather(path: Path, identity: Identity, tls: NodeTls) -> Evidence:
 
 
 def _summary(path: Path, identity: Identity, evidence: Evidence) -> Iterator[str]:
-    """Return a line for each thing that is known."""
+    """Yield a line about this copy, about each other voter, and about each other directory of the node nearby."""
     contact = load_contact(path, Files())
     at = f"; at {contact.at} it held every acknowledged write" if contact is not None else ""
     yield f"this copy of node {identity.node_id}: {_starts(identity.boot_count)}, log up to entry {evidence.last.index}{at}"
@@ -155,6 +159,9 @@ def _question(node_id: NodeId, evidence: Evidence) -> str:
 
 
 def _confirmed(options: argparse.Namespace, cluster: str, what: str) -> bool:
-    """Return whether the operator agrees. A script that passes node.toml has named the cluster."""
+    """Return whether the operator agrees.
+
+    Without a terminal, `--config` takes the place of `--confirm`, because node.toml names the cluster too.
+    """
     is_scripted = options.config is not None and options.confirm is None and not sys.stdin.isatty()
     return is_scripted or said_yes(options, cluster, what)

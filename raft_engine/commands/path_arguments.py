@@ -12,7 +12,7 @@ from raft_engine.common.paths import expand
 
 
 def written_path(text: str) -> Path:
-    """Return the path that an argument means.
+    """Return the path that an argument means. The name of an existing file is taken literally.
 
     Raises:
         argparse.ArgumentTypeError: The text is not a valid value.

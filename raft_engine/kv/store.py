@@ -115,6 +115,7 @@ class KeyValueStore(ABC):
         with self._gate:
             try:
                 # Each pass applies a series of plain puts together, and then the one entry that ends the series.
+                # Every entry adds one result, so `len(results)` is the position of the next entry.
                 while len(results) < len(entries):
                     puts: dict[bytes, Item | None] = {}
                     command = collect_puts(entries, results, puts)

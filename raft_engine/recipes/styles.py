@@ -35,11 +35,13 @@ class Awaited:
     @property
     def backup_kind(self) -> str:
         """The name of the state in backups. A class that only adds `Awaited` uses the name of its
-        base class.
+        base class, unless that is `Replicated` itself.
         """
         cls = type(self)
-        has_own = inspect.get_annotations(cls) or any(not name.startswith(("__", "_raft_")) for name in vars(cls))
-        adds_only_awaited = cls.__bases__[1:] == (Awaited,) and not has_own
+        # Python adds the names that begin with `__` to every class, and `Replicated` adds those with `_raft_`.
+        own_names = [name for name in vars(cls) if not name.startswith(("__", "_raft_"))]
+        has_own_members = inspect.get_annotations(cls) or own_names
+        adds_only_awaited = cls.__bases__[1:] == (Awaited,) and not has_own_members
         if adds_only_awaited and cls.__bases__[0].__name__ != "Replicated":
             cls = cls.__bases__[0]
         return f"{cls.__module__}.{cls.__qualname__}"

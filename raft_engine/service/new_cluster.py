@@ -102,13 +102,15 @@ def state_kind_of(state_machine: MachineSource) -> StateKind:
     come before the application's state.
     """
     with TemporaryDirectory() as empty:
-        is_instance = is_object(state_machine)
-        machine = (
-            cast("StateMachine", state_machine) if is_instance else MachineMaker(state_machine, Path(empty)).make().inner
-        )
-        name = kind_of(machine)
+        if is_object(state_machine):
+            machine = cast("StateMachine", state_machine)
+        else:
+            machine = MachineMaker(state_machine, Path(empty)).make().inner
+        name_in_backups = kind_of(machine)
         kind = machine_kind(machine)
-    return StateKind(name, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of, machine=kind)
+    return StateKind(
+        name_in_backups, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of, machine=kind
+    )
 
 
 def _as_of(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -118,10 +120,14 @@ def _as_of(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     state, if that is a key-value store. Any other data is passed on unchanged.
     """
     rest = iter(chunks)
-    first = next(rest, None)
-    if first is not None and first.startswith(MARK):
-        yield MARK + b"".join(as_of(last, [first[len(MARK) :]]))
-        first = next(rest, None)
-    if first is not None:
-        yield from as_of(last, [first]) if begins_stream(first) else [first]
+    chunk = next(rest, None)
+    if chunk is not None and chunk.startswith(MARK):
+        raftctl_keys = chunk[len(MARK) :]
+        yield MARK + b"".join(as_of(last, [raftctl_keys]))
+        chunk = next(rest, None)
+    if chunk is not None:  # the beginning of the application's state
+        if begins_stream(chunk):
+            yield from as_of(last, [chunk])
+        else:
+            yield chunk
     yield from rest

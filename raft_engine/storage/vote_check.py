@@ -47,6 +47,8 @@ def check_vote(path: Path, incarnation: str, files: Files, last: LogId | None = 
 def _certain_end(path: Path, files: Files) -> LogId:
     """Return the last entry of the log, or `BEFORE_LOG` if the end of the log is damaged and so proves nothing."""
     with suppress(StorageError, OSError):
-        if read_marks(path, files).newest in {0, *segment_paths(path / LOG_DIRECTORY, files)}:
+        newest = read_marks(path, files).newest  # 0 if the log has no segment
+        on_disk = segment_paths(path / LOG_DIRECTORY, files)
+        if newest == 0 or newest in on_disk:
             return last_log_id(path, files)
     return BEFORE_LOG

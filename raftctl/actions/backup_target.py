@@ -58,6 +58,9 @@ class Target:
     def __init__(self, path: Path, written: str) -> None:
         """Check that a backup can be saved at `path`.
 
+        Args:
+            written: The path as the operator typed it. Unlike `path`, it keeps a final slash, which asks for a directory.
+
         Raises:
             CtlError: `usage` if a backup cannot be saved there.
         """

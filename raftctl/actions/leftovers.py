@@ -29,16 +29,17 @@ def find_leftovers(session: Session, observed: Observation) -> Leftovers:
 def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterator[LostTimer]:
     """Yield the timers that were installed only on removed machines.
 
-    A timer that has a token, but no note of its machine, is yielded too while a removed machine is not decommissioned.
+    The notes in the tokens file say on which machines a timer was installed. If a timer has a token but no such note,
+    its machine is unknown. It is then yielded without a node, as long as any removed machine is not decommissioned.
     """
     notes = notes_of(folder)
-    has_unchecked_machine = any(node not in notes.decommissioned for node in removed)
+    removed_machine_may_run = any(node not in notes.decommissioned for node in removed)
     for name, timer in TIMERS.items():
-        tokens = {line.id for line in folder.tokens() if line.name == timer.owner}
-        places = sorted(one for one in notes.timers if one.name == name)
-        if tokens:  # an installation whose token was revoked no longer counts
-            places = [one for one in places if one.token_id in tokens]
-        if places and all(one.node in removed for one in places):
-            yield LostTimer(name, places[0].node, has_token=bool(tokens))
-        elif tokens and not places and has_unchecked_machine:
+        token_ids = {line.id for line in folder.tokens() if line.name == timer.owner}
+        installations = sorted(note for note in notes.timers if note.name == name)
+        if token_ids:  # an installation whose token was revoked no longer counts
+            installations = [note for note in installations if note.token_id in token_ids]
+        if installations and all(note.node in removed for note in installations):
+            yield LostTimer(name, installations[0].node, has_token=bool(token_ids))
+        elif token_ids and not installations and removed_machine_may_run:
             yield LostTimer(name, None, has_token=True)

@@ -246,7 +246,8 @@ def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
     """
     preparations = [action.first for action in actions if action.first is not None]
     if preparations:
-        _do(session, preparations, _Outcome(outcome.skips, outcome.unfit))  # their results are not shown
+        # The preparations share `unfit`, so a node that fails one is skipped below. Their results are not shown.
+        _do(session, preparations, _Outcome(skips=outcome.skips, unfit=outcome.unfit))
     waiting, refused = _send_all(session, actions, outcome)
     if waiting:
         with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
@@ -315,8 +316,10 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
         # Without an explicit --timeout, wait for as long as a node is still working on the request.
         if not session.has_timeout and any(one.action.works(observed) for one in waiting):
             session.deadline.restart()
-        is_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
-        if observed.statuses and (is_complete or not last_state):
+        # The error at the end describes the cluster. A poll that the deadline may have cut short, or that leaves a node
+        # unknown, is used for that only if there is no earlier one.
+        is_poll_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
+        if observed.statuses and (is_poll_complete or not last_state):
             last_state = condition(observed)
         if not session.deadline.again():
             break
@@ -389,9 +392,12 @@ def _result_line(reply: ActionReply) -> str:
 def sentence(reply: ActionReply) -> str:
     """Return the result as text, and say so if nothing was changed."""
     text = _effect_text(reply)
+    # The node's own text already says if there was nothing to change, except for `allow_next_revert`.
     if text is None and reply.detail and reply.action != "allow_next_revert":
-        return printable(reply.detail)  # the node's own text already says if there was nothing to change
-    text = text or printable(reply.detail) or reply.action.replace("_", " ") + " done"
+        return printable(reply.detail)
+    if not text:
+        action_name = reply.action.replace("_", " ")
+        text = printable(reply.detail) or f"{action_name} done"
     return text if reply.changed else f"{text} (nothing to change)"
 
 

@@ -4,7 +4,6 @@ key's current revision.
 Backup and cluster are read side by side, once, in the order of the keys. The changes go to a
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
 
-
 The backup may have been made from the disk of a node that was lost in a recovery. `--after` then *replays* the
 writes that the cluster lacks, and `History` says how the disk's log relates to the cluster's. If that log ends at or
 before the last entry that the recovery kept, or in an earlier term, it has no committed write that the cluster lacks.
@@ -95,15 +94,17 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
 def fate_of(change: Change, request: Request, history: History, end: int) -> Fate | None:
     """Return what happens to a key that differs, or None if the request does not cover the key.
 
-    `end` is the last log index of the backup.
+    `change.saved` is the key's revision in the backup, and `change.revision` is its revision in the cluster. Each is
+    None if that side lacks the key. `end` is the last log index of the backup.
     """
     if request.missing and change.revision is not None:
         return None
     if change.saved is None:  # only the cluster has the key
         return _fate_of_extra_key(change.revision or 0, request, history, end)
     if request.after is not None:
-        if change.saved <= max(request.after, history.applied):
-            return None  # written before the replayed part of the log
+        replayed_after = max(request.after, history.applied)
+        if change.saved <= replayed_after:
+            return None
         if (change.revision or 0) > history.newer:
             return Fate.KEPT
     if change.saved > history.possible:
@@ -115,10 +116,13 @@ def fate_of(change: Change, request: Request, history: History, end: int) -> Fat
 
 def _fate_of_extra_key(revision: int, request: Request, history: History, end: int) -> Fate | None:
     """Return what happens to a key that the cluster has at `revision`, but the backup lacks."""
-    # A replay takes the key for deleted only if the disk once had it: the key was written before the replayed part of
-    # the log, while the two logs were still the same.
-    if request.after is not None and revision > min(max(request.after, history.applied), history.shared):
-        return None
+    if request.after is not None:
+        # A replay takes the key for deleted only if the disk once had it: the key was written before the replayed part
+        # of the log, while the two logs were still the same.
+        replayed_after = max(request.after, history.applied)
+        disk_had_key = revision <= replayed_after and revision <= history.shared
+        if not disk_had_key:
+            return None
     if not request.deletes:
         return Fate.LEFT
     # A deletion leaves no revision, so it counts as committed only if the disk's whole log does.
@@ -187,16 +191,22 @@ class Planner:
     def _effect(self) -> Effect:
         request = self._request
         replaced = self._keys[Fate.REPLACED].count
-        is_most = replaced >= _MANY_KEYS and 2 * replaced > (self._backup.summary.keys or 0)
+        replaces_most_keys = replaced >= _MANY_KEYS and 2 * replaced > (self._backup.summary.keys or 0)
+        selects_all_keys = not (request.prefix or request.only)
+        # `Effect.replaced` counts values that give way to older ones. A replay of committed writes brings newer ones.
+        replays_committed_writes = request.after is not None and not request.unconfirmed
         return Effect(
             written=self._keys[Fate.ADDED].count + replaced,
-            replaced=replaced if request.after is None or request.unconfirmed else 0,
+            replaced=0 if replays_committed_writes else replaced,
             deleted=self._keys[Fate.DELETED].count,
-            is_cluster_wide=is_most or not (request.prefix or request.only),
+            is_cluster_wide=replaces_most_keys or selects_all_keys,
         )
 
     def _findings(self) -> list[Finding]:
-        if self._backup.about.committed is None or self._request.after is not None or not self._request.deletes:
+        """Return the rule `disk-deletes`, which applies if a backup of a disk is to delete keys outside a replay."""
+        is_of_disk = self._backup.about.committed is not None
+        is_replay = self._request.after is not None
+        if not is_of_disk or is_replay or not self._request.deletes:
             return []
         deleted = self._keys[Fate.DELETED].count
         return [
@@ -237,6 +247,7 @@ class Planner:
         return [self._keys[fate].line(what) for fate, what in words.items() if self._keys[fate].count]
 
     def _saved(self) -> Iterator[Row]:
+        """Yield the chosen keys of the backup. Meanwhile count them, and note which of the named keys were found."""
         for row in self._backup.rows():
             self._not_in_backup.discard(row.key)
             if self._request.selects(row.key):

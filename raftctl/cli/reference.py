@@ -39,8 +39,13 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
 
 
 def _tree(name: str, command: Any, context: Any, of_group: Container[tuple[str, str]] = ()) -> Iterator[str]:
-    """Yield the reference of a command, or of a group. An option that all commands of the group have is listed once."""
-    if COMMANDS[name].function and name not in PREFERRED:
+    """Yield the reference of a command, or of a group. An option that all commands of the group have is listed once.
+
+    `of_group` has the options that the enclosing group has already listed.
+    """
+    is_mere_group = not COMMANDS[name].function
+    is_alias = name in PREFERRED  # it is described under its preferred name
+    if not is_mere_group and not is_alias:
         yield from _command(name, command, context, of_group)
     subcommands = getattr(command, "commands", {})
     counts = Counter(record for one in subcommands.values() for record in help_records(one, context, "option"))
@@ -112,8 +117,11 @@ def own_timeout(command: Any) -> str:
 def without_notation(record: tuple[str, str]) -> tuple[str, str]:
     """Return the name and the help of a parameter, without the type and the range that Typer adds."""
     name, text = record
-    bounds = r"(?:\d+<=)?x[<>]=\d+"
-    return re.sub(r" <[^<>]+>$", "", name), re.sub(rf"\s*\[{bounds}]|{bounds}; |; {bounds}", "", text)
+    name = re.sub(r" <[^<>]+>$", "", name)
+    bounds = r"(?:\d+<=)?x[<>]=\d+"  # such as "x>=1" or "1<=x<=9"
+    alone_in_brackets = rf"\s*\[{bounds}]"
+    beside_another_note = rf"{bounds}; |; {bounds}"
+    return name, re.sub(f"{alone_in_brackets}|{beside_another_note}", "", text)
 
 
 def help_records(command: Any, context: Any, kind: str, panel: str | None = None) -> list[tuple[str, str]]:

@@ -2,22 +2,19 @@
 
 The hint's commands then get the cluster's options, and are checked like raftctl's own advice.
 
-Arguments are quoted when they are printed. A command from a node is never automatic.
+Arguments are quoted when they are printed. No command from a node is marked with `Command.automatic`, so
+`doctor --fix` never runs one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 import msgspec
 
 from raftctl.advice import Advice, Command, EngineCommand, Step, Words
 from raftctl.cluster.released_hints import steps_in
 from raftctl.command_table import COMMANDS, PREFERRED
-
-_ARGUMENTS: Final = ""
-"""The name under which positional arguments are collected. A bare `--` gives this name too."""
 
 
 class HintStep(msgspec.Struct, frozen=True):
@@ -35,26 +32,59 @@ class Hinted(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def advice(self) -> Advice:
-        sent = steps_in(self.hint) if self.hint_steps is None else map(msgspec.structs.astuple, self.hint_steps)
-        return Advice(*(Step(text, _command(words) if words else None) for text, words in sent))
+        if self.hint_steps is None:
+            steps = [_step(text, words) for text, words in steps_in(self.hint)]
+        else:
+            steps = [_step(sent.text, sent.command) for sent in self.hint_steps]
+        return Advice(*steps)
+
+
+def _step(text: str, words: Sequence[str]) -> Step:
+    return Step(text, _command(words) if words else None)
 
 
 def _command(words: Sequence[str]) -> Command:
-    """Return the command of an argument list in which the options come last."""
-    if words[0] not in {Command.program, EngineCommand.program} or not all(map(str.isprintable, words)):
+    """Return the command of an argument list in which the options come last.
+
+    The list is not parsed if it runs a program other than raftctl and raft-engine, or has an unprintable character.
+    """
+    program = words[0]
+    if program not in {Command.program, EngineCommand.program} or not all(map(str.isprintable, words)):
         return Words("", *words)
-    end = 3 if " ".join(words[1:3]) in COMMANDS else 2
-    path = " ".join(words[1:end])
-    values: dict[str, list[object]] = {_ARGUMENTS: []}
-    name = _ARGUMENTS
-    for word in words[end:]:
-        if word.startswith("--"):
-            name = word[2:].replace("-", "_")
-            values.setdefault(name, [])
+    path, rest = _split_subcommand(words[1:])
+    arguments, options = _parse_arguments(rest)
+    command_class = Command if program == Command.program else EngineCommand
+    return command_class(PREFERRED.get(path, path), *arguments).with_options(**options)
+
+
+def _split_subcommand(words: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """Return the name of the subcommand, such as `status` or `member remove`, and the words after it."""
+    two_words = " ".join(words[:2])
+    if two_words in COMMANDS:
+        return two_words, words[2:]
+    return " ".join(words[:1]), words[1:]
+
+
+def _parse_arguments(words: Sequence[str]) -> tuple[list[object], dict[str, object]]:
+    """Return the positional arguments and the options, in the form that `Command` takes.
+
+    An option's values are all the words up to the next option or `--`. An option without a value is a flag.
+    """
+    arguments: list[object] = []
+    options: dict[str, list[object]] = {}
+    destination = arguments
+    for word in words:
+        if word == "--":
+            destination = arguments
+        elif word.startswith("--"):
+            name = word.removeprefix("--").replace("-", "_")
+            destination = options.setdefault(name, [])
         else:
-            is_number = word.isascii() and word.isdecimal() and not word.startswith("0")
-            values[name].append(int(word) if is_number else word)
-    arguments = values.pop(_ARGUMENTS)
-    options = {name: given or True for name, given in values.items()}  # an option without a value is a flag
-    kind = Command if words[0] == Command.program else EngineCommand
-    return kind(PREFERRED.get(path, path), *arguments).with_options(**options)
+            destination.append(_number_or_text(word))
+    return arguments, {name: values or True for name, values in options.items()}
+
+
+def _number_or_text(word: str) -> int | str:
+    """Convert a number. A word such as `007` stays text, because it would be printed without its zeros."""
+    is_number = word.isascii() and word.isdecimal() and not word.startswith("0")
+    return int(word) if is_number else word

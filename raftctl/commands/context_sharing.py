@@ -141,7 +141,6 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
 def _privileged_holder(access: AccessFile, files: Credentials) -> str:
     """Return "a CA" or "a node" if the key of an access file can act as one, otherwise "".
 
-
     The certificate decides, not the name of its file. The purpose `serverAuth` alone does not make it a node's,
     because some CAs give that purpose to every certificate. It must also be valid for an endpoint's host. On etcd,
     any host counts. A name such as `node-1.DOMAIN` is enough by itself.
@@ -167,7 +166,9 @@ def _warn_if_not_admitted(
     digest = digest_of(token)
     with suppress(CtlError):
         lines = folder.tokens()
-        is_admitted = any(line.digest == digest for line in lines) if token else any(line.host in hosts for line in lines)
+        has_token = any(line.digest == digest for line in lines)
+        has_certificate = any(line.host in hosts for line in lines)
+        is_admitted = has_token if token else has_certificate
         if lines and not is_admitted:
             session.output.warn(f"{folder.tokens_file} does not admit {source}: it was revoked, or has no role")
 
@@ -201,19 +202,12 @@ def import_context(
         error.add_hint("choose a name", Command("context import", file, name=NAME))
         raise
     endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
-    files = _checked(access, file)
-    if holder := _privileged_holder(msgspec.structs.replace(access, endpoints=endpoints), files):
+    credentials = _checked(access, file)
+    if holder := _privileged_holder(msgspec.structs.replace(access, endpoints=endpoints), credentials):
         session.output.warn(f"{file} holds the private key of {holder}", "tell the cluster's admin to replace that key")
-    stem = _stem_of(files.chain)
     folder = config_path().absolute().parent / "credentials" / name
-    wanted = {
-        "cacert": NewFile(folder / "ca.crt", access.cacert.encode(), PUBLIC),
-        "cert": NewFile(folder / f"{stem}.crt", access.cert.encode(), PUBLIC),
-        "key": NewFile(folder / f"{stem}.key", access.key.encode(), SECRET),
-        "token_file": NewFile(folder / "token", access.token.encode(), SECRET),
-    }
-    # The context does not name the key, which is found next to the certificate.
-    paths = {field: str(new.path) if new.contents and field != "key" else None for field, new in wanted.items()}
+    new_files = _files_by_field(access, folder, _stem_of(credentials.chain))
+    paths = _paths_for_context(new_files)
     dry_run = session.flags.dry_run
     with exclusive(config_path(), dry_run=dry_run):
         present = read_config().contexts.get(name)
@@ -221,7 +215,7 @@ def import_context(
             hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
             message = f"context {name} already exists, and was not imported from a file of this cluster"
             raise CtlError("refused", message, unchanged=True, hint=hint)
-        if present is not None and _is_older(files.chain, wanted["cert"].path):
+        if present is not None and _is_older(credentials.chain, new_files["cert"].path):
             session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
 
         def save() -> None:
@@ -230,11 +224,28 @@ def import_context(
             else:
                 change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths), dry_run=dry_run)
 
-        write([new for new in wanted.values() if new.contents], replaces=True, first=[save], dry_run=dry_run)
+        write([new for new in new_files.values() if new.contents], replaces=True, first=[save], dry_run=dry_run)
     if dry_run:
         session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
         return
     _show_imported(session, name, endpoints, folder, is_new=present is None)
+
+
+def _files_by_field(access: AccessFile, folder: Path, stem: str) -> dict[str, NewFile]:
+    """Return a file for each field of `ContextEntry` that an import sets. A part that `access` lacks has no contents."""
+    return {
+        "cacert": NewFile(folder / "ca.crt", access.cacert.encode(), PUBLIC),
+        "cert": NewFile(folder / f"{stem}.crt", access.cert.encode(), PUBLIC),
+        "key": NewFile(folder / f"{stem}.key", access.key.encode(), SECRET),
+        "token_file": NewFile(folder / "token", access.token.encode(), SECRET),
+    }
+
+
+def _paths_for_context(new_files: dict[str, NewFile]) -> dict[str, str | None]:
+    """Return the value of each of these fields of the context. None clears the path of an earlier import."""
+    paths = {field: str(new.path) if new.contents else None for field, new in new_files.items()}
+    paths["key"] = None  # the key is found next to the certificate
+    return paths
 
 
 def _stem_of(chain: Sequence[Certificate]) -> str:
@@ -266,12 +277,11 @@ def _show_imported(session: Session, name: str, endpoints: Sequence[str], folder
 def _checked(access: AccessFile, file: Path) -> Credentials:
     """Return the certificates of an access file, once OpenSSL has accepted them together with the key."""
     with tempfile.TemporaryDirectory() as directory:
-        texts = {"cert": access.cert, "key": access.key, "cacert": access.cacert}
-        paths = [Path(directory, field) if text else None for field, text in texts.items()]
-        for path in filter(None, paths):
-            path.write_text(texts[path.name], "utf-8")
+        cert = _write_unless_empty(Path(directory, "cert"), access.cert)
+        key = _write_unless_empty(Path(directory, "key"), access.key)
+        cacert = _write_unless_empty(Path(directory, "cacert"), access.cacert)
         try:
-            found = read_credentials(*paths)
+            found = read_credentials(cert, key, cacert)
             client_context(found)
         except TlsFileError as error:
             message = f"{file}: a certificate or the key is damaged, or they do not belong together"
@@ -279,8 +289,19 @@ def _checked(access: AccessFile, file: Path) -> Credentials:
     return found
 
 
+def _write_unless_empty(path: Path, text: str) -> Path | None:
+    """Write a file and return its path, or return None if there is no text."""
+    if not text:
+        return None
+    path.write_text(text, "utf-8")
+    return path
+
+
 def _may_replace(present: ContextEntry, folder: Path, endpoints: Sequence[str], authorities: str) -> bool:
-    """Return whether a context was imported earlier, from a file of the same cluster."""
+    """Return whether a context was imported earlier, from a file of the same cluster.
+
+    An imported context has its credential in `folder`. The cluster counts as the same if it shares a CA or an endpoint.
+    """
     if Path(present.cert or present.token_file or "").parent != folder:
         return False
     with suppress(TlsFileError):

@@ -86,11 +86,20 @@ def _archive(folder: str, parts: Mapping[str, object]) -> bytes:
 
 
 def _without_keys(log: AuditLines) -> AuditLines:
-    """Return an audit log without the keys in its paths. An import writes a large value in a request of
-    its own, whose path has the key.
+    """Return an audit log without the names of stored keys.
+
+    An import writes a large value in a request of its own. The path of that request, which is audited, has the key.
     """
-    lines = (line | {"path": "/v1/kv/…"} if str(line.get("path")).startswith("/v1/kv/") else line for line in log.items)
+    lines = []
+    for line in log.items:
+        names_key = str(line.get("path")).startswith("/v1/kv/")
+        lines.append(line | {"path": "/v1/kv/…"} if names_key else line)
     return AuditLines(tuple(lines), log.complete)
+
+
+def _silent_nodes(observed: Observation) -> list[str]:
+    """Return a sentence for each node that does not answer at all. `Reports` words them, and no request is sent."""
+    return Reports(observed, "report", lambda _nodes: {}).missing
 
 
 def _parts(session: Session, observed: Observation, missing: list[str]) -> Iterator[tuple[str, object]]:
@@ -98,7 +107,7 @@ def _parts(session: Session, observed: Observation, missing: list[str]) -> Itera
     yield "status.json", cluster_data(observed)
     session.deadline.restart()
     yield "doctor.json", diagnosis(session)
-    missing += Reports(observed, "report", lambda _nodes: {}).missing  # the nodes that do not answer at all
+    missing += _silent_nodes(observed)
     if observed.is_etcd:
         missing.append("etcd reports no history and no settings; its metrics are at /metrics of each member")
         return

@@ -232,22 +232,24 @@ class KeyValueRoutes:
             store = self._context.node.store
             check_absence_is_proved(store)
             next_index = store.last_applied.index + 1
-            part = await ask(store, partial(next_deletion, store, prefix, after, revision, limit))
-            if not part.data:
+            batch = await ask(store, partial(next_deletion, store, prefix, after, revision, limit))
+            if not batch.data:
                 break
-            outcome = await self._write(scope, part.data, max(0.0, deadline - now()))
+            outcome = await self._write(scope, batch.data, max(0.0, deadline - now()))
             if isinstance(outcome.result, Applied):
                 # Without other writers, the deletion is the entry `next_index`, and nothing follows it.
                 others_are_writing |= max(outcome.log_id.index, store.last_applied.index) > next_index
                 break
+            # Another client has changed a key of the batch. A smaller batch is less likely to be hit again.
             limit = max(1, limit // 4)
             others_are_writing = True
             if store.last_applied.index < outcome.log_id.index:  # a follower has not seen the other client's write yet
                 await self._until_readable(query)
-        if part.data and part.following is not None:
+        has_more_batches = batch.following is not None
+        if batch.data and has_more_batches:
             within_s = min(YIELD_S, (deadline - now()) / 2)
             await ask(store, partial(store.yield_to_writers, within_s, are_active=others_are_writing))
-        return json_reply(schema.DeletionReply(part.deleted, part.kept, part.following))
+        return json_reply(schema.DeletionReply(batch.deleted, batch.kept, batch.following))
 
     async def _operate(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         options = self._write_options(scope)
@@ -261,7 +263,7 @@ class KeyValueRoutes:
         return written_reply(await self._write(scope, data, options.timeout_s), repeat_key)
 
     def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
-        """Return the entry's data for a body.
+        """Return the entry's data for a body, after checking the role and the expectation that the body calls for.
 
         Raises:
             ProblemError: The body is invalid.
@@ -319,8 +321,10 @@ class KeyValueRoutes:
         Raises:
             ProblemError: A precondition does not hold, or the key keeps changing.
         """
-        condition = None if preconditions is None else preconditions.as_condition()
-        if preconditions is None or condition is not None:
+        if preconditions is None:
+            return await self._write(scope, encode(None), timeout_s)
+        condition = preconditions.as_condition()
+        if condition is not None:
             return await self._write(scope, encode(condition), timeout_s)
         if repeat_key is not None:
             hint = "name one revision in If-Match, or use If-None-Match: *"

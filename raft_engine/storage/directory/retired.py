@@ -9,7 +9,7 @@ that an operator has renamed or replaced by a link is left alone.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -40,6 +40,10 @@ class Retired(NamedTuple):
 def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> list[Retired]:
     """Return the retired data in a data directory, oldest first.
 
+    A directory is either *replaced*, which means that it is a whole former data directory, or holds the
+    data of a wipe. The data of a wipe is taken to belong to the same cluster as the next newer replaced
+    directory, or to the present cluster if there is none. So the directories are judged newest first.
+
     Args:
         continues: The last entry that the node's cluster has taken over from each earlier cluster.
 
@@ -47,34 +51,39 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
         StorageFailed: The disk failed.
     """
     with disk_errors("listing retired data", path):
-        names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
         found: list[Retired] = []
-        # The directories are visited from the newest to the oldest. `taken_over` is the last entry that was
-        # taken over from the cluster of the current directory, or None while that is the present cluster.
+        # Once the loop has reached an earlier cluster, this is the last entry that was taken over from that cluster.
         taken_over: LogId | None = None
-        for name in reversed(names):
-            directory = path / name
-            if directory.is_symlink() or not directory.is_dir():
-                continue
-            kept: str | None = "the reason for retiring it is not recorded"
+        for directory in _newest_first(path, files):
             reason = why_replaced(directory, files) or ""
             if is_replaced(directory, files):
                 if _is_of_present_cluster(directory, path, files):
-                    may_hold_more = taken_over is not None
+                    may_be_only_copy = taken_over is not None
                 else:
-                    taken_over, may_hold_more = _taken_over_from(directory, continues, files)
-                kept = _ONLY_COPY if may_hold_more else None
-            elif (note := read_note(directory, files)) is not None:
-                reason = note.recovery.reason
-                kept = None
-                if taken_over is not None and note.recovery.until > taken_over:
-                    kept = _ONLY_COPY
+                    taken_over, may_be_only_copy = _taken_over_from(directory, continues, files)
+                kept = _ONLY_COPY if may_be_only_copy else None
+            elif (wipe := read_note(directory, files)) is not None:
+                reason = wipe.recovery.reason
+                may_be_only_copy = taken_over is not None and wipe.recovery.until > taken_over
+                kept = _ONLY_COPY if may_be_only_copy else None
+                if may_be_only_copy:
                     # The newer, replaced directories must stay too. They are the only evidence that this
                     # directory belongs to an earlier cluster, so without them it would look removable.
                     found = [_kept_if_replaced(path, newer, files) for newer in found]
+            else:
+                kept = "the reason for retiring it is not recorded"
             size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
             found.append(Retired(directory.name, size_bytes, reason, kept))
     return found[::-1]
+
+
+def _newest_first(path: Path, files: Files) -> Iterator[Path]:
+    """Yield the retired directories in a data directory, without links and plain files of such a name."""
+    names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
+    for name in reversed(names):
+        directory = path / name
+        if not directory.is_symlink() and directory.is_dir():
+            yield directory
 
 
 def _taken_over_from(directory: Path, continues: Mapping[str, LogId], files: Files) -> tuple[LogId, bool]:

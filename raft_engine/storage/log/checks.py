@@ -155,11 +155,14 @@ def load_segment(
     else:
         scan = scan_segment(data, header, str(path))
     problem = scan.problem
+    # The marks may prove that the newest segment had more durable entries than the scan has found.
     is_short = is_newest and scan.last.index < marks.durable
     if is_short and problem is None:
         problem = Problem(
             "it is missing, although it was synced to disk", scan.end, LogIndex(scan.last.index + 1), is_rot=True
         )
+    # The only harmless problem is an incomplete write after all durable entries. Only the newest segment can have
+    # one, because a segment is synced before the next one begins.
     if problem is not None and (problem.is_rot or is_short or not is_newest):
         raise damaged_log(f"entry {problem.index}: {problem.reason}", path, offset=problem.offset, record=problem.index)
     return header, scan
@@ -176,6 +179,7 @@ def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: P
         raise damaged_log(f"the log ends with {last}, before the purged entry {purged}", directory)
     if last.index == purged.index and last != purged:
         raise damaged_log(f"the log ends with {last}, but the last purged entry was {purged}", directory)
+    # Compare with the run that contains the purged entry, if the log still has that run.
     number = bisect_right(runs, purged.index, key=lambda run: run.first_index) - 1
     if number >= 0 and (runs[number].term, runs[number].node_id) != (purged.term, purged.node_id):
         raise damaged_log(f"entry {purged.index} is of term {runs[number].term}, but it was purged as {purged}", directory)

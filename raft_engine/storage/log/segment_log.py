@@ -623,16 +623,19 @@ class SegmentLog:
         paths = [on_disk[first] for first in firsts if first <= marks.newest and first not in purged]
         check_segment_names(paths, marks, self.directory)
         self._refuse_noted_damage(paths)
-        heads = [read_segment_header(path, self._files) for path in paths]
-        for path, (header, _) in zip(paths, heads, strict=True):
+        headers_and_sizes = [read_segment_header(path, self._files) for path in paths]
+        headers = [header for header, _ in headers_and_sizes]
+        sizes = [size for _, size in headers_and_sizes]
+        for path, header in zip(paths, headers, strict=True):
             check_owner(header, path, marks)
         self._remove_leftovers(on_disk, paths)  # not earlier, because the marks of another log would name other leftovers
         self._last = marks.purged
         # The newest full segments are verified, as many as fit into the budget.
-        remaining_bytes = sum(size for _, size in heads[:-1])
-        for path, (header, size), (following, _) in zip(paths, heads, heads[1:], strict=False):
-            self._load_full(path, header, size, following, is_verified=remaining_bytes <= self._verified_bytes)
-            remaining_bytes -= size
+        remaining_bytes = sum(sizes[:-1])
+        for at, path in enumerate(paths[:-1]):
+            fits_budget = remaining_bytes <= self._verified_bytes
+            self._load_full(path, headers[at], sizes[at], following=headers[at + 1], must_verify=fits_budget)
+            remaining_bytes -= sizes[at]
         if paths:
             self._load_newest(paths[-1])
         check_purge_mark(marks, self._last, self._outline.runs, self.directory)
@@ -648,23 +651,24 @@ class SegmentLog:
         self._files.unlink(self.directory / NOTE_NAME)
 
     def _load_full(
-        self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader, *, is_verified: bool
+        self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader, *, must_verify: bool
     ) -> None:
         """Add a full segment from its index or, without a valid index, from its records.
 
         Args:
             following: The header of the next segment.
-            is_verified: Whether to compare the segment's bytes with the checksum in its index now.
+            must_verify: Whether to compare the segment's bytes with the checksum in its index now.
         """
         last = self._last if self._segments else None
         check_segment_header(header, path, last)
         index = read_index(self._files, path, size)
+        is_verified = must_verify
         if (
             index is None
             or not index.describes(header, size, following)
-            or (is_verified and not is_unchanged(self._files, path, index))
+            or (must_verify and not is_unchanged(self._files, path, index))
         ):
-            is_verified = True
+            is_verified = True  # `load_segment` checks every record
             data = self._files.read_whole(path)
             _, scan = load_segment(data, path, last, self._marks, is_newest=False)
             index = make_index(header, scan, following.salt, crc32(memoryview(data)[: scan.end]))

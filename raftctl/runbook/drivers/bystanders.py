@@ -36,30 +36,46 @@ def sparing_others(run: Run, node: int, start: Callable[[int], object]) -> Itera
     before = run.client.observe()
     watched = [other for other in before.membership.members if other != node and before.runs(other)]
 
-    def silent_among(nodes: list[int]) -> list[int]:
-        observed = run.client.observe(full_timeout_for=nodes)
-        return [other for other in nodes if observed.absence(other) in {Absence.SILENT, Absence.DOWN}]
-
     def check() -> None:
-        silent = watched
-        for _ in range(POLLS_UNTIL_DOWN):
-            if not (silent := silent_among(silent)):
-                return
+        silent = _lastingly_silent(run, watched)
+        if not silent:
+            return
         watched.clear()  # so that the check at the end of the block does not report the same members again
         message = f"{node_list(silent)} fell silent after the stop of node {node}"
         run.note(message)
         with ignoring("command_failed", "config"):
-            with_commands = [other for other in silent if run.session.settings.node(other).stop]
-            for one in [*with_commands, node]:
-                if silent_among(silent):
-                    start(one)
-                    with ignoring("not_observed"):
-                        run.wait(lambda: not silent_among(silent), START_STOP_S, message)
-        since = "stayed so" if silent_among(silent) else "came back"
+            _bring_back(run, silent, node, start, message)
+        outcome = "stayed so" if _silent_among(run, silent) else "came back"
         hint = Advice(f"check which machine the commands of node {node} reach", see("status"))
-        raise CtlError("command_failed", f"{message}, and {since}", hint=hint)
+        raise CtlError("command_failed", f"{message}, and {outcome}", hint=hint)
 
     try:
         yield check
     finally:
         check()
+
+
+def _silent_among(run: Run, nodes: list[int]) -> list[int]:
+    """Poll the cluster once, and return those of `nodes` that are silent or down."""
+    observed = run.client.observe(full_timeout_for=nodes)
+    return [node for node in nodes if observed.absence(node) in {Absence.SILENT, Absence.DOWN}]
+
+
+def _lastingly_silent(run: Run, nodes: list[int]) -> list[int]:
+    """Return those of `nodes` that are silent in `POLLS_UNTIL_DOWN` polls in a row."""
+    silent = nodes
+    for _ in range(POLLS_UNTIL_DOWN):
+        silent = _silent_among(run, silent)
+        if not silent:
+            break
+    return silent
+
+
+def _bring_back(run: Run, silent: list[int], stopped: int, start: Callable[[int], object], message: str) -> None:
+    """Run the start commands of the silent members, and then that of the node `stopped`, while a member is silent."""
+    with_commands = [node for node in silent if run.session.settings.node(node).stop]
+    for node in [*with_commands, stopped]:
+        if _silent_among(run, silent):
+            start(node)
+            with ignoring("not_observed"):
+                run.wait(lambda: not _silent_among(run, silent), START_STOP_S, message)
