@@ -53,11 +53,11 @@ _UNKNOWN_CREDENTIAL: Final = Advice(
     "a new token or certificate works only after the tokens file is copied to the nodes",
     "if yours was revoked, ask the cluster's admin for a new one",
 )
-_ANOTHER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
+_OTHER_CLUSTER: Final = Advice("correct the endpoints", "if that is the right cluster now", Command("context use", NAME))
 _HINTS_OF_REFUSALS: Final[Mapping[str, Hint]] = {
     "unauthorized": _UNKNOWN_CREDENTIAL,
     "forbidden": CREDENTIALS_HINT,
-    "other_cluster": _ANOTHER,
+    "other_cluster": _OTHER_CLUSTER,
 }
 
 
@@ -162,7 +162,10 @@ class Session:
         self._fall_back_to_directory()
         self._fall_back_to_plaintext()
         urls_by_bare_host = self.ports_of_bare_hosts()
-        self.settings.endpoints = tuple(one for url in self.settings.endpoints for one in urls_by_bare_host.get(url, [url]))
+        endpoints: list[str] = []
+        for endpoint in self.settings.endpoints:
+            endpoints += urls_by_bare_host.get(endpoint, [endpoint])
+        self.settings.endpoints = tuple(endpoints)
         context = None
         cluster_id = None
         if self.settings.endpoints_are_of_context and self.settings.context is not None:
@@ -194,9 +197,7 @@ class Session:
         The command has already succeeded, so a failure is only a warning.
         """
         name = self.settings.context_name
-        before = self.members_before_run
-        if not before and self.changes.has_changed_members and self._first_seen:
-            before = addresses_in(self._first_seen)
+        before = self._addresses_before_change()
         if not before or self.flags.dry_run:
             return
         is_of_context = bool(name) and self.settings.endpoints_are_of_context
@@ -212,6 +213,14 @@ class Session:
         except CtlError as error:
             message = f"the endpoints of the context were not updated: {error.message}"
             self.output.warn(message, "to update them later", Command("context refresh", c=name))
+
+    def _addresses_before_change(self) -> Mapping[str, str]:
+        """Return the members' addresses before the run or the command that has changed them, if there is one."""
+        if self.members_before_run:
+            return self.members_before_run
+        if self.changes.has_changed_members and self._first_seen:
+            return addresses_in(self._first_seen)
+        return {}
 
     def _update_directory(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
         from raftctl.credentials.folder_context import folders_of, record_members  # noqa: PLC0415 (loads tomlkit)
@@ -340,10 +349,10 @@ class Session:
         self.warns_of_credentials = False  # warn only once, however many clients there are
         for path in self.settings.secret_files:
             try:
-                can_be_mended = path.stat().st_uid == os.geteuid() and why_exposed(path)
+                is_own_and_exposed = path.stat().st_uid == os.geteuid() and why_exposed(path)
             except OSError:
                 continue  # the code that needs the file reports the error
-            if can_be_mended:
+            if is_own_and_exposed:
                 self.output.warn(
                     f"other users of this machine can read {path}", "fix it with", OtherCommand("chmod", 600, path)
                 )
@@ -378,8 +387,12 @@ class Session:
         """Return the new poll, or the previous poll if the deadline cut the new one short."""
         if last is None or len(observed.statuses) > len(last.statuses):
             return observed
-        is_late = self.deadline.is_over and len(observed.statuses) < len(last.statuses)
-        return last if is_late or any(node.is_unknown for node in observed.nodes) else observed
+        has_fewer_answers = len(observed.statuses) < len(last.statuses)
+        if self.deadline.is_over and has_fewer_answers:
+            return last
+        if any(node.is_unknown for node in observed.nodes):  # some node was not polled in time
+            return last
+        return observed
 
     def observe_with_leader(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all nodes, and return the last observation, which may have no leader.
@@ -424,14 +437,20 @@ class Session:
         try:
             number = node_named(typed, self.etcd.listed_members())
         except CtlError as error:  # while a member is being rebuilt, only the context knows its name
-            nodes = self.settings.context_or_none.nodes if self.settings.context_or_none is not None else {}
-            named = [node for node, entry in nodes.items() if entry.member == typed]
-            if error.code != "not_found_here" or not named:
+            in_context = self._node_in_context(typed)
+            if error.code != "not_found_here" or in_context is None:
                 raise
-            number = named[0]
+            number = in_context
         if typed != str(number):
             self.output.note(f"{printable(typed)} is node {number}")
         return number
+
+    def _node_in_context(self, member: str) -> int | None:
+        """Return the number that the context gives to the etcd member of this name, or None if it gives none."""
+        context = self.settings.context_or_none
+        if context is None:
+            return None
+        return next((node for node, entry in context.nodes.items() if entry.member == member), None)
 
     def cluster_name(self, observed: Observation) -> str:
         """Return the name of the cluster, also if no node answers, or "" if it is unknown."""

@@ -1,5 +1,7 @@
 """What the name of a node's program says about its digests. Nodes and raftctl share this rule.
 
+The name has one of these forms:
+
 raft_engine.kv/VERSION    the key-value store
 HASH/values               a replicated class
 HASH                      the same on 0.4.0, whose digests cover the identity of objects

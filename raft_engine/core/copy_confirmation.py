@@ -167,18 +167,19 @@ def _what_is_missing(
     silent = sorted(peer.node_id for peer in asked - answers.keys())
     if silent:
         return f"an answer from {_nodes(silent)}"
+    # The leaders that the voters follow and the candidates that they voted for, which need not be voters.
     followed = {answers[peer].vote.node_id for peer in asked} - {me.node_id, NOBODY}
     counted = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed}
-    unsure = [peer.node_id for peer, answer in sorted(counted.items()) if answer.copied not in _trusted(was_running)]
-    if unsure:
-        return f"{_nodes(unsure)} (also on a copied directory)"
-    unaware = [peer.node_id for peer in sorted(asked) if answers[peer].known != lineage[0]]
-    if unaware:
+    on_copies = [peer.node_id for peer, answer in sorted(counted.items()) if answer.copied not in _trusted(was_running)]
+    if on_copies:
+        return f"{_nodes(on_copies)} (also on a copied directory)"
+    present_boot_unknown_to = [peer.node_id for peer in sorted(asked) if answers[peer].known != lineage[0]]
+    if present_boot_unknown_to:
         # They may still count an earlier process of this node, and its answers.
-        return f"{_nodes(unaware)} to connect to it at its address"
-    unheard = sorted(followed - {peer.node_id for peer in counted})
-    if unheard:
-        return f"{_nodes(unheard)}, which the others follow, to stop leading"
+        return f"{_nodes(present_boot_unknown_to)} to connect to it at its address"
+    silent_leaders = sorted(followed - {peer.node_id for peer in counted})
+    if silent_leaders:
+        return f"{_nodes(silent_leaders)}, which the others follow, to stop leading"
     terms = {answer.vote.term for answer in counted.values()}
     if was_running and len(terms) > 1:
         return "the other voters to agree on a term"
@@ -200,9 +201,11 @@ def _take_over(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId
     """
     term = max([mine.vote.term, *(answer.vote.term for answer in answers.values())])
     has_voted = mine.vote.term == term and mine.vote.node_id != NOBODY
+    # The original may have voted in this term. A vote for itself keeps the copy from voting a second time.
     vote = mine.vote if has_voted or not answers else Vote(term, me.node_id, committed=False)
     until = max([last, *(answer.last for answer in answers.values())])
-    if until <= last or (mine.recovery is not None and mine.recovery.until >= until):
+    already_recovers_that_far = mine.recovery is not None and mine.recovery.until >= until
+    if until <= last or already_recovers_that_far:
         return HardState(vote, mine.recovery)
     return HardState(vote, Recovery(until, RECOVERS))
 

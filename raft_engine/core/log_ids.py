@@ -24,7 +24,7 @@ class LogIdList:
     Args:
         runs: For each run, its first index, its term and its leader. They are kept in three
             parallel lists.
-        stretches: The sizes of the log's parts, as `LogSizes` takes them.
+        stretches: Consecutive parts of the log, each as its last index and its size in bytes.
     """
 
     __slots__ = ("_first", "_nodes", "_terms", "last", "purged", "sizes")
@@ -57,7 +57,7 @@ class LogIdList:
         return LogId(self._terms[run], self._nodes[run], LogIndex(index))
 
     def at(self, index: int) -> LogId:
-        """Return the id at `index`, which must exist."""
+        """Return the id at `index`, which must exist. For speed, the last run is handled without calling `get`."""
         if index == self.last.index:
             return self.last
         if self._first and self._first[-1] <= index <= self.last.index:
@@ -139,7 +139,8 @@ class LogIdList:
         """Return the last id with an index up to `index` and a term up to `term`, or the purge
         point.
 
-        Two logs may still agree there if one of them lacks the entry (`index`, `term`).
+        If a peer has the entry (`index`, `term`), this is the last entry up to `index` at which the two logs
+        can match.
         Source: Raft paper 5.3 (fast back-up); etcd `raftLog.findConflictByTerm`.
         """
         if index <= self.purged.index:

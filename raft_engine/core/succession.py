@@ -21,15 +21,18 @@ FAILED_TIMEOUTS = 10
 
 def best_successor(state: RaftState, leader: LeaderState, now: Millis) -> Progress | None:
     """Return the voter that should take over, which may not be ready, or None if there is no other voter."""
-    newest = state.membership.configs[-1]
-    voters = [
-        item for item in leader.progress.values() if item.counts and newest.get(item.peer.node_id) == item.peer.incarnation
+    newest_voters = state.membership.configs[-1]  # in a joint configuration, the voters after the change
+    candidates = [
+        target
+        for target in leader.progress.values()
+        if target.counts and newest_voters.get(target.peer.node_id) == target.peer.incarnation
     ]
+    # Connected voters come first. The negated `matching` orders the voters as their lag does.
     return min(
-        voters,
-        key=lambda item: (
-            not item.connected,  # connected voters come first
-            rank(item.peer.node_id, is_ready(state, item, now), item.fitness, -item.matching),
+        candidates,
+        key=lambda target: (
+            not target.connected,
+            rank(target.peer.node_id, is_ready(state, target, now), target.fitness, lag=-target.matching),
         ),
         default=None,
     )

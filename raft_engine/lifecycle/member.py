@@ -257,7 +257,7 @@ class Member:
             await self.start_raft()
         except RaftError as error:
             reported = self._report_damage(error) if on_damage else error
-            waits_for_rebuild = bool(self._cannot_start)
+            waits_for_rebuild = bool(self._cannot_start)  # `_report_damage` may have just set this alarm
             if not (waits_for_rebuild or may_pass(error)):
                 raise
             await self.stay_stopped()
@@ -422,6 +422,7 @@ class Member:
         self.data_dir.close()
 
     async def _start(self) -> None:
+        """Start the engine unless it runs. The caller holds the lock."""
         if self.raft is not None:
             return
         was_serving_status = await self._stopped.close()  # the engine needs the raft address
@@ -582,7 +583,10 @@ class Member:
         """End the engine when its directory is gone: writes to its open files would be lost."""
         over = asyncio.create_task(raft.wait_over())
         try:
-            while not (await asyncio.wait([over], timeout=DIRECTORY_LOOK_S))[0]:
+            while True:
+                done, _pending = await asyncio.wait([over], timeout=DIRECTORY_LOOK_S)
+                if over in done:
+                    return
                 await in_thread(self.data_dir.check_in_place)
         except RaftError as error:
             raft.fail(error)
@@ -624,7 +628,8 @@ class Member:
             except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
                 await self._stopped.open()
                 self._note_failed_start(error)
-            if self.raft is not None and self.last_metrics is not None and self.engine_starts > 1:
+            had_earlier_engine = self.engine_starts > 1  # if not, `last_metrics` comes from `stay_stopped`
+            if self.raft is not None and self.last_metrics is not None and had_earlier_engine:
                 self.raft.set_runtime_flags(self.last_metrics.runtime_flags)
 
     def _note_failed_start(self, error: Exception) -> None:
@@ -666,7 +671,8 @@ class Member:
         """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker.
 
         An asker on a copied directory may claim its place for its present boot (`copied_directory`).
-        It takes this node's recollection as consent, so the recollection is sent only after the claim is durable.
+        What this node knows of the asker is its *recollection*. The asker takes a recollection as consent to the
+        claim, so it is sent only after the claim is durable.
         """
         if not isinstance(request, BootstrapQuery) or request.asker is None:
             return msgspec.structs.replace(self._responder.answer(request), machine_kind=self.kind.announced)

@@ -197,7 +197,7 @@ class Codec:
     @functools.cached_property
     def _named(self) -> _Listed:
         """The catalog of the classes that a call may contain, which are those that annotations lead to."""
-        # Aliases come first, because a class with several names is written under the last one.
+        # A class with several names is written under the last one, which must not be an alias. So aliases come first.
         names = sorted(self.state.program.named_classes(), key=lambda name: name not in self.state.names.aliases)
         return _Listed({name: self.state.names.find(name) for name in names})
 
@@ -210,6 +210,9 @@ class Codec:
         self, method: Method[..., Any], arguments: dict[str, Any], *, is_typed: bool = False, form: str = ""
     ) -> ExactCall:
         """Convert arguments to their annotations, unless `is_typed` says that this is done, and encode them.
+
+        Args:
+            form: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
 
         Raises:
             Rejected: An argument does not fit its annotation.
@@ -287,6 +290,7 @@ class Codec:
         """Decode a result that another version of the class may have written. Return a list with that one value."""
 
         def renamed(shape: Shape) -> Any:
+            """Return the class of this program that succeeds a class of the other version."""
             names_so_far = [earlier.name or "" for earlier in reader.shapes]
             successor = self.state.program.successor_of_shape(shape, result_place(method), names_so_far)
             return self.state.names.find(successor or "")
@@ -295,8 +299,8 @@ class Codec:
         values = [*reader.read([data])]
         if not reader.has_columns:
             return values
-        are_missing = {self.state.names.find(shape.name) is None for shape in reader.shapes if shape.name}
-        if are_missing == {True, False}:
+        is_known = [self.state.names.find(shape.name) is not None for shape in reader.shapes if shape.name]
+        if any(is_known) and not all(is_known):
             # This process has only some of the classes. `renamed` depends on the order in which the
             # classes appear, and columns change that order. So encode the result by rows, and read that.
             (result,) = ColumnReader(_NO_CLASSES).read([data])

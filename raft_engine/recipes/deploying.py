@@ -13,7 +13,10 @@ from raft_engine.recipes.styles import Awaited
 
 
 def _expect(_machine: Replicated, program: bytes | None) -> None:
-    """Give the call its signature. A command of the class itself would change every program's id."""
+    """Define the signature of the call that `prepare_deploy` sends. Members handle that call themselves.
+
+    It is not a method of `Replicated`, because a further command there would change the id of every program.
+    """
 
 
 _EXPECT: Final[Command[..., None]] = Command(_expect, recipes_since=TRACKED)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from raft_engine.errors import ConfigError
+from raft_engine.management.access import Token
 from raft_engine.node_config import TOKENS_EXPOSED, NodeConfig, read_tokens
 from raft_engine.server.file_watch import FileWatch
 from raft_engine.types.metrics import Alarm
@@ -25,9 +26,10 @@ class TokenFile:
 
         Args:
             config: Returns the settings in use, which name the file.
-            use: Called with these settings and the new tokens.
+            use: Called with a copy of these settings that has the new tokens.
         """
         self.alarms: tuple[Alarm, ...] = ()
+        """The alarm that the file could not be loaded. The alarm that it is exposed belongs to the settings."""
         self._config = config
         self._use = use
         self.watch = FileWatch()
@@ -47,18 +49,17 @@ class TokenFile:
             return
         self._checked = config
         try:
-            tokens, exposed = await self.watch.read([path], lambda: read_tokens(path))
+            tokens, exposure_alarms = await self.watch.read([path], lambda: read_tokens(path))
         except ConfigError as error:
             self._warn(str(error), config)
             return
         self.alarms = ()
         if self._config() is not config:  # the settings were replaced during the read; the next check reads again
             return
-        alarms = (*(alarm for alarm in config.alarms if alarm.code != TOKENS_EXPOSED), *exposed)
-        if tokens != config.security.tokens or set(alarms) != set(config.alarms):
-            security = msgspec.structs.replace(config.security, tokens=tokens)
-            self._checked = msgspec.structs.replace(config, security=security, alarms=alarms)
-            self._use(self._checked)
+        updated = _with_tokens(config, tokens, exposure_alarms)
+        if updated is not None:
+            self._checked = updated
+            self._use(updated)
             logger.info("tokens were read again from %s: %s", path, ", ".join(token.name for token in tokens))
 
     def _warn(self, why: str, config: NodeConfig) -> None:
@@ -67,3 +68,13 @@ class TokenFile:
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)
+
+
+def _with_tokens(config: NodeConfig, tokens: tuple[Token, ...], exposure_alarms: tuple[Alarm, ...]) -> NodeConfig | None:
+    """Return the settings with the tokens and the alarms of the file, or None if they have both already."""
+    other_alarms = [alarm for alarm in config.alarms if alarm.code != TOKENS_EXPOSED]
+    alarms = (*other_alarms, *exposure_alarms)
+    if tokens == config.security.tokens and set(alarms) == set(config.alarms):
+        return None
+    security = msgspec.structs.replace(config.security, tokens=tokens)
+    return msgspec.structs.replace(config, security=security, alarms=alarms)

@@ -92,6 +92,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _one(options: argparse.Namespace) -> int:
     """Run one seed, or only some of its faults. Explain the failure if it fails."""
+    # `--only` leaves out all other faults, and overrides `--without`.
     without = (options.without or frozenset()) if options.only is None else AllBut(options.only)
     schedule = Schedule(options.seed, options.seconds, heal=not options.no_heal, without=without)
     # A run with selected faults comes from a report, so by default it is not minimised again.
@@ -150,6 +151,11 @@ def _seeds(options: argparse.Namespace) -> Iterator[int]:
         yield seed
 
 
+def _has_enough_rejoins(total: Tally, wanted: int) -> bool:
+    """Return whether `wanted` nodes have returned to their clusters, at least one in each way."""
+    return total.returns.total() >= wanted and all(total.returns[way] for way in WAYS)
+
+
 def _campaign(setting: Setting, options: argparse.Namespace) -> Tally:
     started = printed_at = time.monotonic()
     total = Tally()
@@ -161,7 +167,7 @@ def _campaign(setting: Setting, options: argparse.Namespace) -> Tally:
             print(text or "the seed failed only once, so it does not give the same run twice", file=sys.stderr)  # noqa: T201
             if not options.keep_going:
                 break
-        if options.rejoins and total.returns.total() >= options.rejoins and all(total.returns[way] for way in WAYS):
+        if options.rejoins and _has_enough_rejoins(total, options.rejoins):
             break
         if time.monotonic() - printed_at >= 10:
             printed_at = time.monotonic()

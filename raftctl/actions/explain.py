@@ -204,6 +204,13 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
     before = set(observed.membership.voters)
     if before == set(voters):
         return Meaning(effect=["the quorum does not change"])
+    cases = _cases_of_change(observed, voters)
+    undo = _undo_of_change(action, before, set(voters))
+    return Meaning(cases=cases, voters=voters, undo=undo)
+
+
+def _cases_of_change(observed: Observation, voters: list[int]) -> list[Case]:
+    """Return the quorum during and after a change to these voters, each also with one further failure."""
     fails = quorum.next_to_fail(observed, voters=voters)
     both = f"old and new voters {{{','.join(map(str, voters))}}} must both agree"
     during = [Case(f"during the change: {both}", quorum.joint_count(observed, voters))]
@@ -212,19 +219,22 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
         joint = quorum.joint_count(observed, voters, without=[fails])
         during.append(Case(f"if node {fails} fails during the change", joint))
         afterwards.append(Case(f"if node {fails} fails afterwards", quorum.count(observed, voters=voters, without=[fails])))
-    joined = sorted(set(voters) - before)
-    left = sorted(before - set(voters))
-    undo: Hint = Command("member demote", joined[0]) if joined else ""
-    if left:
+    return [*during, *afterwards]
+
+
+def _undo_of_change(action: Action, before: set[int], after: set[int]) -> Hint:
+    """Return how to undo a change between two different sets of voters."""
+    if left := before - after:
         again = "add it again as a learner, then" if isinstance(action.requested, requests.RemoveMember) else ""
-        undo = Advice(again, Command("member promote", left[0]))
-    return Meaning(cases=[*during, *afterwards], voters=voters, undo=undo)
+        return Advice(again, Command("member promote", min(left)))
+    return Command("member demote", min(after - before))
 
 
 # -- shared ----------------------------------------------------------------------------------------
 
 
 def _loss(observed: Observation, node: int, when: str) -> list[Case]:
+    """Return the single case that the node is down."""
     return [Case(when, quorum.count(observed, without=[node]))]
 
 

@@ -195,7 +195,7 @@ class _Exchange(Generic[T]):
         self._pool = self.transport.pool(self.tls, self._proxy)
         self.connect_timeout_s = min(self.connect_timeout_s, self.timeout_s)
         self._lock = threading.Lock()
-        self._has_connected = False
+        self._began_connecting = False
         """Whether this request began to open a new connection, instead of using one from the pool."""
         self._has_sent = False
         self.is_abandoned = False
@@ -246,7 +246,7 @@ class _Exchange(Generic[T]):
         try:
             response = self._pool.handle_request(request)
         except (httpx.NetworkError, httpx.RemoteProtocolError):
-            has_reused_connection = self._has_sent and not self._has_connected
+            has_reused_connection = self._has_sent and not self._began_connecting
             if method != "GET" or not has_reused_connection:
                 raise
             response = self._pool.handle_request(request)  # the server closed a kept connection just now (RFC 9112, 9.3.1)
@@ -259,7 +259,7 @@ class _Exchange(Generic[T]):
     def _trace(self, event: str, info: dict[str, Any]) -> None:
         """Handle an event of httpx on the request's thread. Raising here stops the request before it is sent."""
         if event.endswith("connect_tcp.started"):
-            self._has_connected = True
+            self._began_connecting = True
             with contextlib.suppress(OSError):  # an address that does not answer must leave time for the next address
                 info["timeout"] /= _count_addresses(info["host"], info["port"])
         elif event.endswith("start_tls.complete"):
@@ -285,11 +285,10 @@ class _Exchange(Generic[T]):
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
             if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
                 raise ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})") from error
-            is_before_sending = not isinstance(error, httpx.HTTPError) or isinstance(
-                error, httpx.ConnectError | httpx.ConnectTimeout
-            )
+            is_invalid_url = not isinstance(error, httpx.HTTPError)
+            could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
             is_timeout = isinstance(error, httpx.TimeoutException)
-            if is_before_sending or (self._has_connected and not self._has_sent):
+            if is_invalid_url or could_not_connect or (self._began_connecting and not self._has_sent):
                 raise self._not_sent(None if is_timeout else error) from error
             raise NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error)) from error
 

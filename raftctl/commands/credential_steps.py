@@ -44,14 +44,21 @@ def folder_at(session: Session, directory: Path | None, *, may_be_absent: bool =
 
 
 def _has_context_of(settings: Settings, cluster: str) -> bool:
-    """Return whether the context is for the cluster of this name. Until it has reached one, its own name counts."""
+    """Return whether the context is for the cluster of this name.
+
+    A context that has not reached any cluster is judged by its own name.
+    """
     if settings.context_or_none is None:
         return False
     return is_name_of(reported_name(settings) or settings.context_name or "", cluster)
 
 
 def check_confirmed(session: Session, cluster: str) -> None:
-    """Check `--confirm` against a cluster's name or domain. `cluster` is empty if neither is known."""
+    """Check `--confirm` against a cluster's name or domain. `cluster` is empty if neither is known.
+
+    A name that the nodes have reported must be confirmed as it is. Any other may be the domain of the CA, which can
+    differ from the cluster's name. So `orders` also confirms the domain `orders.example.com`.
+    """
     if session.flags.confirm and not cluster:
         session.output.warn("--confirm was not checked, because the name of the cluster is not known here")
         return
@@ -86,10 +93,13 @@ def to_apply(folder: CertificateFolder) -> Command:
 def tell_to_deliver(session: Session, folder: CertificateFolder, files: str) -> None:
     """Say how changed files reach the nodes. A node that runs in its directory on this machine already has them."""
     machines = machines_in_use(folder) if context_of(folder) or folder.machines else []
-    have_directories_here = machines and folder.machines
+    has_machine_directories = bool(machines and folder.machines)
     if any(not one.is_local for one in machines):
         tell(session, f"To bring {files} to the nodes:", to_apply(folder))
-    elif not have_directories_here and not session.flags.dry_run:
+        return
+    if has_machine_directories:  # all nodes are local, and run in their directories
+        return
+    if not session.flags.dry_run:
         session.output.note(f"Copy {files} to the nodes. On Kubernetes, replace their secret instead.")
 
 

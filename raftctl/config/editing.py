@@ -39,12 +39,10 @@ def check_name(name: str) -> str:
 
 
 @contextmanager
-def _editing(
-    name: str, *, forgets: bool = True, may_be_new: bool = False, dry_run: bool
-) -> Iterator[tuple[Path, str, ConfigFile]]:
+def _editing(name: str, *, may_be_new: bool = False, dry_run: bool) -> Iterator[tuple[Path, str, ConfigFile]]:
     """Lock the configuration file, and yield its path, its text and its parsed contents.
 
-    With `forgets`, raftctl afterwards forgets which cluster the context has reached.
+    The file must have the context `name`, unless `may_be_new` is set.
     """
     path = config_path()
     with exclusive(path, dry_run=dry_run):
@@ -53,8 +51,6 @@ def _editing(
         if name not in config.contexts and not may_be_new:
             raise no_such_context(name, config)
         yield path, text, config
-    if forgets and not dry_run:
-        unbind(name)
 
 
 def use_context(name: str, *, dry_run: bool = False) -> None:
@@ -63,7 +59,7 @@ def use_context(name: str, *, dry_run: bool = False) -> None:
     Raises:
         CtlError: There is no such context.
     """
-    with _editing(name, forgets=False, dry_run=dry_run) as (path, text, config):
+    with _editing(name, dry_run=dry_run) as (path, text, config):
         document = tomlkit.parse(text)
         _set_current(document, name)
         _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name), dry_run=dry_run)
@@ -78,21 +74,25 @@ def add_context(name: str, entry: ContextEntry, *, replace: bool = False, dry_ru
         if name in config.contexts and not replace:
             hint = Advice("choose another name, or remove it", Command("context remove", name))
             raise CtlError("config", f"the context {name!r} exists already", hint=hint)
-        return _put(path, text, config, name, entry, dry_run=dry_run)
+        is_current = _put(path, text, config, name, entry, dry_run=dry_run)
+    if not dry_run:
+        unbind(name)
+    return is_current
 
 
 def change_context(name: str, change: Callable[[ContextEntry], ContextEntry], *, dry_run: bool = False) -> None:
     """Apply a change to a context as the file has it now, not as it was read earlier. The context stays
     pinned to its cluster.
     """
-    with _editing(name, forgets=False, dry_run=dry_run) as (path, text, config):
+    with _editing(name, dry_run=dry_run) as (path, text, config):
         _put(path, text, config, name, change(config.contexts[name]), dry_run=dry_run)
 
 
 def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEntry, *, dry_run: bool) -> bool:
     """Write a context; return whether it is the current one."""
-    current = config.current_context if config.current_context in config.contexts else None
-    current = current or name
+    current = config.current_context
+    if not current or current not in config.contexts:
+        current = name
     document = tomlkit.parse(text)
     contexts: Any = document.setdefault("contexts", tomlkit.table(is_super_table=True))
     wanted = _without_unset(msgspec.to_builtins(entry, str_keys=True))
@@ -128,6 +128,8 @@ def remove_context(name: str, *, dry_run: bool = False) -> None:
             del document["contexts"]
         _set_current(document, current)
         _replace(path, _put_back(tomlkit.dumps(document), next_header, comments), ConfigFile(current, rest), dry_run=dry_run)
+    if not dry_run:
+        unbind(name)
 
 
 def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:
@@ -139,7 +141,7 @@ def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:
 
 
 def _change(table: MutableMapping[str, Any], wanted: Mapping[str, Any]) -> None:
-    """Make a table equal to `wanted`, and change only the keys that differ."""
+    """Make a table equal to `wanted`, and change only the keys that differ. The file may spell `-` as `_` in a key."""
     for key in [key for key in table if key.replace("_", "-") not in wanted]:
         del table[key]
     for key, value in wanted.items():

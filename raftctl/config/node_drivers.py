@@ -1,6 +1,5 @@
 """Decides which driver a context gives to a node.
 
-
 A driver in a node's table is the operator's choice, with one exception. Up to 0.5.0, raftctl itself wrote the default
 driver into the table of every member of etcd. Such a value is no choice, so the context's driver overrides it. Later
 versions write no driver, so a context counts as written by an old version if every member has a driver.
@@ -49,16 +48,18 @@ def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEn
     return numbered
 
 
-def _choice(context: ContextEntry, member: NodeEntry) -> str:
+def _choice(context: ContextEntry, node: NodeEntry) -> str:
     """Return the driver that the operator chose for a member of etcd, or "" if there is none."""
-    if member.driver == "http":  # etcd has no such driver
+    if node.driver == "http":  # etcd has no such driver
         return ""
-    if member.member is not None and member.driver == _default_on_etcd(context) and _has_written_defaults(context):
+    looks_like_default = node.member is not None and node.driver == _default_on_etcd(context)
+    if looks_like_default and _has_written_defaults(context):
         return ""
-    return member.driver
+    return node.driver
 
 
 def _has_written_defaults(context: ContextEntry) -> bool:
+    """Return whether the context counts as written by raftctl 0.5.0 or earlier: every member has a driver."""
     return all(node.driver for node in context.nodes.values() if node.member is not None)
 
 

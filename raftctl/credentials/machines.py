@@ -45,13 +45,17 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
     The machine's directory has its addresses. Without that directory, the host comes from the certificate
     and the port from the context, and the raft port is 0.
     """
-    found = {one.node_id: one for place in folder.machines.values() if (one := machine_in(place)) is not None}
+    found: dict[int, Machine] = {}
+    for directory in folder.machines.values():
+        if (machine := machine_in(directory)) is not None:
+            found[machine.node_id] = machine
     taken = {one.place for one in found.values()}
     free = [place for place in _endpoints(folder) if place not in taken]
+    without_directory = set(folder.node_ids()) - found.keys()
     # If several nodes share a host, they get its endpoints in order: the highest id takes the last endpoint.
-    for node_id in sorted(set(folder.node_ids()) - found.keys(), reverse=True):
+    for node_id in sorted(without_directory, reverse=True):
         hosts = folder.hosts_of(f"node-{node_id}")
-        fitting = [place for place in free if place[0] in hosts]
+        fitting = [(host, port) for host, port in free if host in hosts]
         host, port = fitting[-1] if fitting else (hosts[0], MANAGEMENT_PORT)
         free = [place for place in free if place != (host, port)]
         found[node_id] = Machine(node_id, f"[{host}]" if ":" in host else host, port, raft_port=0)
@@ -59,7 +63,10 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
 
 
 def machines_in_use(folder: CertificateFolder) -> list[Machine]:
-    """Return the machines, except those of former members, as far as that is known without asking a node."""
+    """Return the machines, except those of former members, as far as that is known without asking a node.
+
+    If several nodes have the same host and port, only the one with the highest id is in use.
+    """
     machines = machines_of(folder).values()
     former = notes_of(folder).former | _dropped_by_context(folder, machines)
     latest_by_place = {one.place: one for one in machines if one.node_id not in former}
@@ -80,7 +87,10 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
     """
     context = context_of(folder)
     endpoints = _endpoints(folder)
-    if context is None or not endpoints or not {*endpoints} <= {one.place for one in machines}:
+    if context is None or not endpoints:
+        return set()
+    known_places = {one.place for one in machines}
+    if not known_places.issuperset(endpoints):
         return set()
     name, _entry = context
     reached = last_reached(name)

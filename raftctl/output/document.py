@@ -48,7 +48,11 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
         return {_ADVICE: len(all_advice) - 1}
 
     def filled(value: Any, of_field: list[Advice]) -> Any:
-        """Return the value with text in place of each mark, and add the advice of these marks to `of_field`."""
+        """Return the value with text in place of each mark.
+
+        Args:
+            of_field: Collects the advice in the field that holds `value`, for that field's `x_commands`.
+        """
         if isinstance(value, list | tuple):
             return [filled(item, of_field) for item in value]
         if not isinstance(value, dict):
@@ -72,10 +76,16 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
 def with_changed(plain: dict[str, Any]) -> dict[str, Any]:
     """Return the plan or result of a command that may change something, with the field `changed`.
 
-    A command that has nothing to do sets the field itself. A list is changed if one of its items is.
+    A command that has nothing to do sets the field itself, so a missing field means a change. A list is changed
+    if one of its items is.
     """
-    parts = [plain] if "changed" in plain else plain.get("items", [plain])
-    return plain | {"changed": any(part.get("changed", True) for part in parts)}
+    if "changed" in plain:
+        changed = bool(plain["changed"])
+    elif "items" in plain:
+        changed = any(item.get("changed", True) for item in plain["items"])
+    else:
+        changed = True
+    return plain | {"changed": changed}
 
 
 def document(kind: str, context: str | None, plain: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:

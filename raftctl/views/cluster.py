@@ -35,22 +35,14 @@ STATE_TONES = {
 }
 _POSITIONS: Final = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7, "LAG": 0}
 _ETCD_POSITIONS: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": 0, "QUOTA": 0, "LAG": 0}
-"""The columns of `status` that follow the term, each with its `Column.spare`."""
+"""The columns of `status` that follow the term, each with its `Column.spare`: a narrow terminal drops the
+column with the highest number first, and never one with 0.
+"""
 
 
 def status_table(observed: Observation, *, wide: bool) -> Table:
     """One row per node: log position and problems."""
-    columns = [
-        Column("NODE", right=True),
-        *_name_column(observed),
-        Column("ROLE", spare=2),
-        Column("STATE"),
-        Column("TERM", right=True, spare=4),
-    ]
-    spares = _ETCD_POSITIONS if observed.is_etcd else _POSITIONS
-    columns += [Column(title, right=True, spare=spare) for title, spare in spares.items()]
-    if wide:
-        columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
+    columns = _status_columns(observed, wide=wide)
     rows = [_status_row(observed, node, wide=wide) for node in observed.nodes]
 
     def add(column: Column, cells: Iterable[Cell | str]) -> None:
@@ -59,19 +51,38 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
             row.append(cell)
 
     hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
-    is_local = len({*hosts}) <= 1 and all(map(is_loopback, hosts))
+    is_local = len(set(hosts)) <= 1 and all(map(is_loopback, hosts))
     if not (wide or observed.is_etcd or is_local):
         add(Column("HOST", spare=2), hosts)
+
     versions = [printable(node.status.application) if node.status else "" for node in observed.nodes]
     if any(versions):
-        do_differ = len({*versions} - {""}) > 1
-        add(Column("APPLICATION", spare=0 if do_differ else 8), [version or "-" for version in versions])
+        versions_differ = len(set(versions) - {""}) > 1
+        add(Column("APPLICATION", spare=0 if versions_differ else 8), [version or "-" for version in versions])
+
     add(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
+
     if wide and not observed.is_etcd:  # these columns come last, because scripts count the others
-        columns += [Column(title, right=True) for title in ("SYNC", "RTT", "DATA", "LOG", "FREE")]
+        columns.extend(Column(title, right=True) for title in ("SYNC", "RTT", "DATA", "LOG", "FREE"))
         for row, node in zip(rows, observed.nodes, strict=True):
             row += [*_durations(observed, node), *_sizes(node.status)]
     return Table(columns, rows)
+
+
+def _status_columns(observed: Observation, *, wide: bool) -> list[Column]:
+    """Return the columns that `_status_row` fills."""
+    columns = [
+        Column("NODE", right=True),
+        *_name_column(observed),
+        Column("ROLE", spare=2),
+        Column("STATE"),
+        Column("TERM", right=True, spare=4),
+    ]
+    positions = _ETCD_POSITIONS if observed.is_etcd else _POSITIONS
+    columns += [Column(title, right=True, spare=spare) for title, spare in positions.items()]
+    if wide:
+        columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
+    return columns
 
 
 def _replication_to(observed: Observation, node: NodeReport) -> Replication | None:
@@ -90,8 +101,10 @@ def _sizes(status: NodeStatus | None) -> list[str]:
     """Return the sizes of a node's data and log, and its free space. An application does not report the size of its state."""
     if status is None:
         return ["-", "-", "-"]
-    data_bytes = status.file_bytes or status.data_bytes or None
-    sizes = (None if status.application else data_bytes, status.log_bytes, status.free_bytes)
+    data_bytes = None
+    if not status.application:
+        data_bytes = status.file_bytes or status.data_bytes or None
+    sizes = (data_bytes, status.log_bytes, status.free_bytes)
     return ["-" if size is None else human_bytes(size) for size in sizes]
 
 

@@ -19,9 +19,9 @@ from raftctl.text import node_list
 def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> list[Part]:
     """Return the view of a recovery. `written` is the file with the plan, or None if no file was written."""
     voters = choice.configuration.voters
-    left = choice.sound_voters
+    remaining = choice.sound_voters
     columns = [Column("NODE", right=True), *map(Column, ("LOG ENDS", "COMMITTED", "LAST UP TO DATE", "NOTE"))]
-    count = f"{len(left)} of {len(voters)} voters left, {majority(len(voters))} needed"
+    count = f"{len(remaining)} of {len(voters)} voters left, {majority(len(voters))} needed"
     lines: list[Part] = [
         f"Cluster {choice.cluster} ({choice.cluster_id[:8]}): {count}",
         "",
@@ -44,7 +44,8 @@ def _next_steps(choice: Choice, written: str) -> list[Part]:
     served = next((report.served_class for report in reports if report.served_class), None)
     command = EngineCommand("new-cluster", config="node.toml", plan=written, confirm=choice.cluster, state_machine=served)
     starts = Advice(*(_site(choice, report).service("start") for report in reports))
-    install = Command("cluster apply", package=DIR) if starts else None
+    has_services = bool(starts)  # only a service has a command that starts it
+    install = Command("cluster apply", package=DIR) if has_services else None
     return [
         f"The plan is in {written}. Next:",
         Labelled("  1. ", Advice(*(_to_follow(choice, report, command, written) for report in reports))),
@@ -61,7 +62,11 @@ def _site(choice: Choice, report: Report) -> Site:
 
 
 def _to_follow(choice: Choice, report: Report, command: Command, plan: str) -> Advice:
-    """Return how a survivor carries out the plan. The user of a service cannot read the operator's files."""
+    """Return how a survivor carries out the plan.
+
+    Neither a pod nor the user of a service can read the operator's files, so they get the plan on stdin. For a
+    service whose report names no deployment, as before 0.5.0, the plan is copied to a file of that user instead.
+    """
     site = _site(choice, report)
     node = f"node {report.node_id}"
     if site.pod:

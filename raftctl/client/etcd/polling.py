@@ -135,8 +135,9 @@ class Poller:
         if answers.foreign and not self.identity.is_in_use:
             return False
         known = self.identity.known
-        is_older = all(reply.status.header.revision < known.revision for reply in answers.own)
-        return not _newest_members(answers.own) or is_older or known.went_back
+        are_all_behind = all(reply.status.header.revision < known.revision for reply in answers.own)
+        has_member_list = bool(_newest_members(answers.own))
+        return not has_member_list or are_all_behind or known.went_back
 
     def _next_urls(self, answers: _Answers, members: Sequence[Member]) -> list[str]:
         """Return one untried URL of each member that has not answered directly."""
@@ -178,8 +179,8 @@ class Poller:
 
     def _foreign_rows(self, answers: _Answers, members: Sequence[Member], answering: Collection[int]) -> list[NodeReport]:
         """Return a row for each member of another cluster that answers at an endpoint, or in place of a member."""
-        of_absent = [url for member in members if member.id not in answering for url in member.client_urls]
-        expected = {*self.endpoints, *of_absent}
+        urls_of_silent = [url for member in members if member.id not in answering for url in member.client_urls]
+        expected = {*self.endpoints, *urls_of_silent}
         hint = _RESTORED_APART if answering else self.identity.hint
         return [_foreign_row(reply, answers.meant, hint) for reply in answers.foreign if reply.url in expected]
 
@@ -200,12 +201,11 @@ class Poller:
         if not members:
             return 0
         numbers = self.numbers
-        return self.identity.learn(
-            {url: numbers[member.id] for member in members for url in member.client_urls},
-            {numbers[member.id]: member.peer_urls for member in members if not member.is_learner},
-            {numbers[one.header.member]: one.header.revision for one in statuses if one.header.member in numbers},
-            is_latest=any(one.leads and one.applied >= one.committed for one in statuses),
-        )
+        node_at_url = {url: numbers[member.id] for member in members for url in member.client_urls}
+        peer_urls_of_voters = {numbers[member.id]: member.peer_urls for member in members if not member.is_learner}
+        revisions = {numbers[one.header.member]: one.header.revision for one in statuses if one.header.member in numbers}
+        is_latest = any(one.leads and one.applied >= one.committed for one in statuses)
+        return self.identity.learn(node_at_url, peer_urls_of_voters, revisions, is_latest=is_latest)
 
     @property
     def numbers(self) -> dict[int, int]:
@@ -348,7 +348,7 @@ def _address(member: Member) -> models.Address:
 def _best_replies(replies: Sequence[Reply]) -> dict[int, Reply]:
     """Return one reply for each member id: the first direct reply, or else the first that came through a balancer."""
     best_first = sorted(replies, key=lambda reply: reply.is_balancer)
-    return {reply.member_id: reply for reply in reversed(best_first)}  # the last reply of a member wins
+    return {reply.member_id: reply for reply in reversed(best_first)}  # a better reply overwrites a worse one
 
 
 def _silent_row(failed: Mapping[str, NodeError], member: Member, view: _View) -> NodeReport:

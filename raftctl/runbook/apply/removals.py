@@ -63,7 +63,12 @@ class Removals(msgspec.Struct, kw_only=True):
 
 @dataclass(frozen=True)
 class LostTokens:
-    """The tokens that the timers of removed nodes have. `marks` has their hashes or ids, and is never journalled."""
+    """The tokens that the timers of removed nodes have.
+
+    Attributes:
+        marks: What identifies these tokens: the hashes that the machines report, and the ids in the directory's
+            notes. It is never journalled.
+    """
 
     marks: set[str] = field(default_factory=set, repr=False)
 
@@ -75,16 +80,22 @@ class LostTokens:
         owners = {timer.owner for timer in TIMERS.values()}
         used = {digest for report in members for digest in report.timers.values()}
         unused_timer_tokens = [one for one in clients if one.name in owners and one.digest.hex() not in used]
-        return [one for one in unused_timer_tokens if self.marks & {one.id, one.digest.hex()}]
+        return [one for one in unused_timer_tokens if one.id in self.marks or one.digest.hex() in self.marks]
 
 
 def examine(
     folder: CertificateFolder, inventory: Inventory, observed: Observation, *, is_busy: bool
 ) -> tuple[Removals, LostTokens]:
-    """Make a dry run on the removed machines. `is_busy` says that another run is unfinished, and may add a node again."""
+    """Make a dry run on the removed machines. Return what would change there, and the tokens of their timers.
+
+    If the removals are not certain, no machine is asked, and all of them count as failed.
+
+    Args:
+        is_busy: Whether another run is unfinished. That run may add a removed node again.
+    """
     notes = notes_of(folder)
-    done = notes.decommissioned - inventory.answering
-    urls = {node: url for node, url in inventory.removed.items() if node not in done}
+    finished = notes.decommissioned - inventory.answering  # a node that still answers is examined again
+    urls = {node: url for node, url in inventory.removed.items() if node not in finished}
     serving = sorted(inventory.answering)
     why = "another run is unfinished" if is_busy else _why_unsure(observed)
     if why:
@@ -96,9 +107,9 @@ def examine(
     for node in reports:
         if node in serving and node not in changes:
             failed[node] = "it answers, but not from its machine's service"
-    marks = {digest for report in reports.values() for digest in report.timers.values()}
-    marks |= {timer.token_id for timer in notes.timers if timer.node in inventory.removed}
-    return Removals(urls=urls, changes=changes, failed=failed, serving=serving), LostTokens(marks)
+    reported_hashes = {digest for report in reports.values() for digest in report.timers.values()}
+    noted_ids = {timer.token_id for timer in notes.timers if timer.node in inventory.removed}
+    return Removals(urls=urls, changes=changes, failed=failed, serving=serving), LostTokens(reported_hashes | noted_ids)
 
 
 def disabling(folder: CertificateFolder, removals: Removals, again: Hint) -> Step:
@@ -133,13 +144,19 @@ def record(
     reports: Mapping[int, Report],
     moved: Collection[str],
 ) -> None:
-    """Write into the directory what the run has found. `moved` names the timers that the command line has placed."""
-    ids = {line.digest.hex(): line.id for line in folder.tokens()}
+    """Write into the directory's notes where the timers run, and which nodes are removed or decommissioned.
+
+    The earlier notes of a timer are kept only if it was neither found on a machine nor moved.
+
+    Args:
+        moved: The names of the timers that the command line has placed.
+    """
+    token_ids = {line.digest.hex(): line.id for line in folder.tokens()}
     working = {
-        TimerNote(name, node, ids[digest])
+        TimerNote(name, node, token_ids[digest])
         for node, report in reports.items()
         for name, digest in report.timers.items()
-        if digest in ids
+        if digest in token_ids
     }
     placed = {*moved, *(timer.name for timer in working)}
     with changing_notes(folder) as notes:
