@@ -41,7 +41,7 @@ class EntryWaits:
         """Record that the leader's log ends at `last`."""
         self._lacking = {node: self._after(node, index) for node, index in positions.items() if index < last}
         for samples in self._lacking.values():
-            if not samples or now_ms - samples[-1][1] > (now_ms - samples[0][1]) * _SPACING:
+            if not samples or _is_sample_due(samples, now_ms):
                 samples.append((last, now_ms))
 
     def waiting_ms(self, positions: Mapping[int, int], now_ms: float) -> dict[int, float]:
@@ -52,7 +52,16 @@ class EntryWaits:
         }
 
     def _after(self, node: int, index: int) -> list[tuple[int, float]]:
+        """Return the samples that a member has not reached if it has stored the entries up to `index`."""
         return [sample for sample in self._lacking.get(node, ()) if sample[0] > index]
+
+
+def _is_sample_due(samples: list[tuple[int, float]], now_ms: float) -> bool:
+    """Return whether the newest sample is older than the share `_SPACING` of the member's wait."""
+    _, oldest_at_ms = samples[0]
+    _, newest_at_ms = samples[-1]
+    waited_ms = now_ms - oldest_at_ms
+    return now_ms - newest_at_ms > waited_ms * _SPACING
 
 
 def stalled_members(waiting_ms: Mapping[int, float], limit_ms: float, leader: int, *, serves: bool) -> tuple[int, ...]:

@@ -50,6 +50,7 @@ def hand_over_if_damaged(state: RaftState, now: Millis, out: Outbox) -> None:
         return
     best = best_successor(state, leader, now)
     leader.has_no_successor = True
+    # A lower fitness is better. The successor must be fitter than this node and than a halted one.
     if best is not None and is_ready(state, best, now) and best.fitness < min(damage.fitness, Fitness.HALTED):
         leader.has_no_successor = False
         begin_transfer(state, leader, best, now, out, is_named=False)

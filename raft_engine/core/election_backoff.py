@@ -32,7 +32,11 @@ def round_timeout(state: RaftState) -> Millis:
 
 
 def round_factor(state: RaftState) -> int:
-    """Return how many election timeouts a round of votes lasts."""
+    """Return how many election timeouts a round of votes lasts.
+
+    `state.round_factor` was last doubled in `state.lengthened_term`. Once an entry of that term or a later one
+    is committed, an election has succeeded, and the factor does not apply any more (rule 4).
+    """
     return state.round_factor if _committed_term(state) < state.lengthened_term else 1
 
 
@@ -49,7 +53,7 @@ def wait_for_own_vote(state: RaftState, waited_ms: Millis) -> None:
 
 
 def on_round_timed_out(state: RaftState, candidate: CandidateState) -> None:
-    """Remember a round whose answers may still arrive."""
+    """Remember a round whose answers may still arrive. Make rounds short again if no quorum is connected (rule 4)."""
     if not candidate.pre_vote:
         state.timed_out_term = candidate.term
     if not has_quorum(state.membership.configs, state.connected | {state.me}):
@@ -63,7 +67,11 @@ def on_answer(state: RaftState, response: VoteResponse) -> None:
 
 
 def lengthen_rounds(state: RaftState, term: int) -> None:
-    """Double the length of later rounds, unless that was done since the round of `term` began."""
+    """Double the length of later rounds, because the round of `term` was too short.
+
+    Nothing changes if the length was already doubled since that round began, or if an entry of that term or a
+    later one is committed.
+    """
     if term > max(state.lengthened_term, _committed_term(state)):
         state.round_factor = min(2 * round_factor(state), ROUND_FACTOR_MAX)
         state.lengthened_term = state.term

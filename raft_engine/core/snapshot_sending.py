@@ -34,7 +34,8 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
             # time (RFC 1123, 4.2.3.1).
             return
         if progress.has_repeated_byte and response.next_offset == progress.snapshot_offset + 1:
-            # Only the repeated first byte has arrived, so the chunks in flight are lost (`retransmission`).
+            # After a timeout, the leader sends the first byte of the unanswered chunk again (`retransmission`).
+            # The target has gained only that byte, so the chunks in flight are lost.
             progress.session = state.next_session()
         progress.snapshot_offset = response.next_offset
         send_chunk(state, leader, progress, now, out)
@@ -48,10 +49,11 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
 
 
 def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox) -> None:
-    """Send the applied state that was opened for a target, in place of the point that it was to get.
+    """Send a target the applied state, which the runtime has opened as a snapshot.
 
-    A point is a snapshot without data (`snapshotting`). Nothing is sent if the target no longer
-    waits for a point.
+    The newest snapshot may be a *point*, which has no data to send (`snapshotting`). The applied state
+    is then sent in its place. Nothing is sent if the target does not wait for a point, or if the opened
+    state is older than that point.
     """
     leader = state.leader
     progress = leader.progress.get(event.target) if leader is not None else None

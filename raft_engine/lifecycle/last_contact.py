@@ -35,7 +35,10 @@ async def note_contacts(raft: Raft, data_dir: DataDir, ask: Ask) -> None:
     over = asyncio.create_task(raft.wait_over())
     pause_s = FIRST_S
     try:
-        while not (await asyncio.wait([over], timeout=pause_s))[0]:
+        while True:
+            done, _pending = await asyncio.wait([over], timeout=pause_s)
+            if done:
+                return
             pause_s = EVERY_S
             try:
                 contact = await _contact(raft, data_dir, ask)
@@ -54,25 +57,30 @@ async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
     if own.leader is None:
         return None
     if own.state is ServerState.LEADER:
-        has_other_voters = len(own.membership.membership.voter_ids()) > 1
-        if has_other_voters and own.last_quorum_acked_ms_ago is None:
-            return None
-        at = now - timedelta(milliseconds=own.last_quorum_acked_ms_ago or 0.0)
-        return Contact(_text(at), own.leader, own.term, own.last_log)
+        at = _last_quorum_answer(own, now)
+        return None if at is None else Contact(_text(at), own.leader, own.term, own.last_log)
     address = own.membership.membership.nodes.get(own.leader)
     if address is None:
         return None
     identity = data_dir.identity
     reply = await ask(address.raft, BootstrapQuery(identity.cluster, PeerId(identity.node_id, identity.incarnation)))
-    leader = reply.recollection
-    if leader is None or leader.vote.term != own.term:
+    of_leader = reply.recollection  # the leader's vote, and the end of its log
+    if of_leader is None or of_leader.vote.term != own.term:
         return None
 
     def is_wait_over(metrics: RaftMetrics) -> bool:
-        return metrics.term != own.term or metrics.last_log >= leader.last
+        return metrics.term != own.term or metrics.last_log >= of_leader.last
 
-    reached = await raft.wait(timeout_s=EVERY_S).metrics(is_wait_over, f"a log up to {leader.last}")
-    return Contact(_text(now), own.leader, own.term, leader.last) if reached.term == own.term else None
+    reached = await raft.wait(timeout_s=EVERY_S).metrics(is_wait_over, f"a log up to {of_leader.last}")
+    return Contact(_text(now), own.leader, own.term, of_leader.last) if reached.term == own.term else None
+
+
+def _last_quorum_answer(own: RaftMetrics, now: datetime) -> datetime | None:
+    """Return when a quorum last answered this leader, or None if none has. A single voter needs no answer."""
+    has_other_voters = len(own.membership.membership.voter_ids()) > 1
+    if has_other_voters and own.last_quorum_acked_ms_ago is None:
+        return None
+    return now - timedelta(milliseconds=own.last_quorum_acked_ms_ago or 0.0)
 
 
 def _text(moment: datetime) -> str:

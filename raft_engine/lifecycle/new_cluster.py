@@ -97,7 +97,8 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
             if identity is not None:
                 is_member_there = joins == identity.cluster_id and identity.has_promised
                 may_change_node_id = joins != "" and not is_member_there
-                check_belongs(identity, path, site.cluster, identity.node_id if may_change_node_id else site.node_id)
+                expected_node_id = identity.node_id if may_change_node_id else site.node_id
+                check_belongs(identity, path, site.cluster, expected_node_id)
             yield Locked(identity, last_replaced(path, identity, _FILES), was_interrupted)
         finally:
             lock.release()
@@ -159,10 +160,7 @@ def begin_with_backup(
     check(backup.membership.membership)
     base = _base_after([backup.last_log_id, _last_entry(site.directory)], site.node_id)
     is_blank = identity is not None and not identity.has_promised
-    if identity is None or not is_blank:
-        new = Identity(site.cluster, site.node_id, new_incarnation(_FILES))
-    else:  # keep the identity, because other nodes may know its starts
-        new = msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
+    new = _identity_for_restore(site, identity)
     replaced = (_replaced_by_backup(backup, identity),) if replaces else ()
     new = msgspec.structs.replace(new, cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES), replaces=replaced)
     retired = begin_cluster(
@@ -173,6 +171,17 @@ def begin_with_backup(
         remove_tree(site.directory / retired, _FILES)
         retired = ""
     return Begun(retired, new.cluster_id, backup)
+
+
+def _identity_for_restore(site: Site, identity: Identity | None) -> Identity:
+    """Return the node's identity after a restore, without the fields that name the new cluster and the replaced one.
+
+    A blank node, which has never voted or acknowledged an entry, keeps its identity, because other nodes may know
+    its starts. Any other node gets a new incarnation.
+    """
+    if identity is None or identity.has_promised:
+        return Identity(site.cluster, site.node_id, new_incarnation(_FILES))
+    return msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
 
 
 def _base_after(ends: list[LogId], node_id: NodeId) -> LogId:

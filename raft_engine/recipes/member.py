@@ -89,7 +89,8 @@ class _Query:
 
     Attributes:
         is_timed: Whether the result can change without an entry, because a lease expires.
-        has_ticket: Whether the client has marked the query, so that it can wait for a slow run (slow_queries.py).
+        has_ticket: Whether the query carries a random ticket, with which the client's next attempt can wait for
+            the same slow run (slow_queries.py).
         may_take_long: Whether the query runs the application's code, or is large.
 
     Raises:
@@ -101,7 +102,7 @@ class _Query:
         method = machine.raft_codec.state.queries.get(call.name)
         self.data = data
         self.is_timed = call.name in _TIMED
-        self.has_ticket = isinstance(call, ExactCall) and call.now_ms != 0
+        self.has_ticket = isinstance(call, ExactCall) and call.now_ms != 0  # in a query, this field holds the ticket
         self.may_take_long = method is None or not method.is_built_in or len(data) > LARGE_BYTES
 
 
@@ -139,7 +140,7 @@ async def _watch(
             return reply
         queries = raft.queries
     else:
-        # Leave even the first run to the watch. It may know the result already, and it limits the load.
+        # Leave even the first run to `queries.changed`, which may know the result already, and limits the load.
         await raft.forwarder.until_readable(timeout_s)
         queries = raft.value_queries
     may_take_long = query.may_take_long and not machine.raft_codec.state.keeps_plain_calls
@@ -188,6 +189,12 @@ class MemberClient:
         return self.handle.run(call)
 
     async def _write(self, raft: ServiceRaft, request: Request) -> object:
+        """Write a command to the log, and return its result.
+
+        The command is written in the exact form, or in the plain form if the cluster needs that. If every member
+        knows sessions, it is written in a session, so that a retry is applied only once. The renewal of a lease
+        is exempt from the limit on the commands in progress.
+        """
         deadline = AWAITED.now() + once.WITHIN_S
         async with contextlib.nullcontext() if request.method.is_renewal else self._in_progress:
             try:

@@ -21,7 +21,7 @@ from raft_engine.common.start_position import has_predecessor
 from raftctl.advice import FILE, Advice, Command, EngineCommand, Placeholder
 from raftctl.checks.findings import Finding, finding, unknown
 from raftctl.cluster.majority import in_every_majority, majority
-from raftctl.cluster.models import BEFORE_LOG, Address, LogId
+from raftctl.cluster.models import BEFORE_LOG, Address, LogId, NodeStatus
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.errors import usage
 from raftctl.text import by_count, listed, node_list, printable
@@ -192,6 +192,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         if self.log is not None and not self.log.is_complete:
             return False
         losses = [problem for problem in self.problems if problem.kind in {"lost_vote", "lost_entries"}]
+        # A loss in the state machine leaves the vote and the log whole.
         return all(problem.part == "state_machine" for problem in losses)
 
     @property
@@ -297,7 +298,6 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     configuration = _newest_configuration(reports)
     committed = max(report.committed for report in reports)
     chosen = _newest_log(reports, committed)
-    contacts = [report.contact.at for report in reports if report.contact is not None and report.contact.last <= chosen.last]
     covered = _covered_by(chosen, reports)
     forks = {report.node_id: _fork(report, chosen) for report in reports if report is not chosen}
     return Choice(
@@ -308,20 +308,32 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         survivors=tuple(sorted(reports, key=lambda report: report.node_id)),
         lost=dict(lost),
         committed=committed,
-        level_until=max(contacts, default=None),
+        level_until=_level_until(chosen, reports),
         loses_nothing=all(_holds_one_of_each_quorum(config, covered) for config in configuration.configs),
         forks={node: fork for node, fork in forks.items() if fork is not None},
     )
 
 
 def _newest_log(reports: Sequence[Report], committed: LogId) -> Report:
-    """Return the survivor to continue from: if possible, one with a readable state and every committed entry."""
+    """Return the survivor to continue from: if possible, one with a readable state and every committed entry.
+
+    Among those, the newest log wins. Of equal logs, one that leaves no keys out wins, and then the lowest node id.
+    """
     usable = [report for report in reports if report.has_state] or reports
     holding = [report for report in usable if report.last >= committed and report.last.index >= committed.index]
     return max(
         holding or usable,
         key=lambda report: (report.last.term, report.last.index, not report.leaves_keys_out, -report.node_id),
     )
+
+
+def _level_until(chosen: Report, reports: Sequence[Report]) -> str | None:
+    """Return the last time at which the chosen log is known to have been up to date, or None.
+
+    The contact of any survivor counts, provided that the chosen log is as new as the leader's log was then.
+    """
+    contacts = [report.contact for report in reports if report.contact is not None]
+    return max((contact.at for contact in contacts if contact.last <= chosen.last), default=None)
 
 
 def _covered_by(chosen: Report, reports: Sequence[Report]) -> dict[int, str]:
@@ -451,9 +463,7 @@ def _stopped(running: Sequence[int]) -> Finding:
 def _state_rules(choice: Choice) -> list[Finding]:
     """Return the rules that fail because the survivors' data is damaged."""
     chosen = choice.chosen
-    salvaged = [report.skipping_damaged() for report in choice.survivors]
-    helps = any(one.has_state and (one.last > chosen.last or not chosen.has_state) for one in salvaged)
-    skip = Advice("to continue without the damaged keys, add --skip-damaged" if helps else "")
+    skip = Advice("to continue without the damaged keys, add --skip-damaged" if _skipping_helps(choice) else "")
     if not chosen.has_state:
         measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
         hint = Advice(skip, "to restore a backup instead", Command("backup restore", FILE))
@@ -467,6 +477,15 @@ def _state_rules(choice: Choice) -> list[Finding]:
     )
     hint = Advice(skip, "to discard these entries, add --override keeps-committed")
     return [finding("keeps-committed", False, measured, "no committed entry is discarded", hint=hint, overridable=True)]
+
+
+def _skipping_helps(choice: Choice) -> bool:
+    """Return whether `--skip-damaged` would give a readable state where there is none, or newer data than the chosen."""
+    salvaged = [report.skipping_damaged() for report in choice.survivors]
+    readable = [report for report in salvaged if report.has_state]
+    if not choice.chosen.has_state:
+        return bool(readable)
+    return any(report.last > choice.chosen.last for report in readable)
 
 
 def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:
@@ -494,16 +513,11 @@ def not_identified(rule: str, required: str, signs: SignsOfLife) -> Finding:
 
 
 def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
-    """Return the rule that forbids a second recovery. Nodes of 0.2.0 do not report which cluster they
-    continue.
-    """
+    """Return the rule that forbids a second recovery."""
     rule = "not-recovered"
     required = "the cluster has not been recovered already"
-    urls = {address.management for address in choice.configuration.nodes.values()}
     for url, status in signs.statuses.items():
-        is_in_its_place = url in urls and status.cluster == choice.cluster and has_predecessor(status.term)
-        is_successor = is_in_its_place or choice.cluster_id in status.continues
-        if status.cluster_id != choice.cluster_id and status.membership.configs and is_successor:
+        if _is_of_successor(choice, url, status):
             danger = (
                 f"a second recovery makes two clusters that both accept writes; if you intend that, add --override {rule}"
             )
@@ -512,3 +526,15 @@ def _not_recovered(choice: Choice, signs: SignsOfLife) -> Finding:
             measured = printable(f"{url} is node {status.node_id} of the newer cluster {status.cluster_id[:8]}")
             return finding(rule, False, measured, required, hint=hint, overridable=True)
     return finding(rule, True, "no newer cluster was found", required, overridable=True)
+
+
+def _is_of_successor(choice: Choice, url: str, status: NodeStatus) -> bool:
+    """Return whether the node at `url` belongs to a newer cluster that continues the lost one."""
+    if status.cluster_id == choice.cluster_id or not status.membership.configs:
+        return False
+    if choice.cluster_id in status.continues:
+        return True
+    # Nodes of 0.2.0 do not report which cluster they continue. So a node also counts if it has the address of an
+    # old member and the old cluster's name, and its term shows that its cluster was made from another one.
+    old_urls = {address.management for address in choice.configuration.nodes.values()}
+    return url in old_urls and status.cluster == choice.cluster and has_predecessor(status.term)

@@ -65,18 +65,24 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
     now = time.time()
     candidates = []
     if files.cert is not None:
-        path = own.path(now)
-        candidates += [(f"{files.cert}", files.cert, path.own)]
-        candidates += [(f"{path.name_of(one)} in {files.cert}", files.cert, one) for one in path.intermediates]
+        chain = own.path(now)
+        candidates.append((f"{files.cert}", files.cert, chain.own))
+        candidates += [(f"{chain.name_of(one)} in {files.cert}", files.cert, one) for one in chain.intermediates]
     if files.cacert is not None:
-        # Check the last-expiring CA of each subject in use. If none is in use, check the last-expiring CA of all.
-        by_end = sorted(own.authorities, key=lambda one: one.not_after)
-        latest_in_use = {one.subject: one for one in by_end if one.subject in in_use}
-        checked = list(latest_in_use.values()) if latest_in_use else by_end[-1:]
-        for one in checked:
-            what = f"the CA {one.subject} in {files.cacert}" if len(by_end) > 1 else f"{files.cacert}"
+        has_several = len(own.authorities) > 1
+        for one in _authorities_to_check(own.authorities, in_use):
+            what = f"the CA {one.subject} in {files.cacert}" if has_several else f"{files.cacert}"
             candidates.append((what, files.cacert, one))
     return [(what, file, one.not_after) for what, file, one in candidates if one.renewal_due < now]
+
+
+def _authorities_to_check(authorities: Sequence[Certificate], in_use: Collection[str]) -> list[Certificate]:
+    """Return the CA that expires last for each subject in use. If none is in use, return the last to expire of all."""
+    by_expiry = sorted(authorities, key=lambda one: one.not_after)
+    last_by_subject = {one.subject: one for one in by_expiry if one.subject in in_use}
+    if last_by_subject:
+        return list(last_by_subject.values())
+    return by_expiry[-1:]
 
 
 def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlError | None:
@@ -156,6 +162,7 @@ def speak_no_tls(urls: Sequence[str]) -> bool:
     """Whether the first of these servers that answers a handshake does so in plaintext."""
 
     def is_plaintext(url: str) -> bool | None:
+        """Return None if the attempt fails for a reason other than TLS."""
         try:
             presented(url, NO_TLS_FILES, _PROBE_TIMEOUT_S)
         except NotSentError as error:

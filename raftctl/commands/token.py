@@ -203,23 +203,34 @@ def _kind_of(credential: _Row) -> str:
 
 
 def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
-    """Return each credential with the nodes that admit it. `own` has the lines of the local tokens file."""
+    """Return each credential with the nodes that admit it. `own` has the lines of the local tokens file.
+
+    Nodes do not report the ids of tokens. But a node answers a request with the tag of `own` only if it has the
+    same lines. The rows of such a node are therefore made from `own`, and have ids.
+    """
     nodes = [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
     answers = session.client.settings(nodes)
-    compared = session.client.settings(nodes, tag_of(own)) if own else {}
+    answers_to_tag = session.client.settings(nodes, tag_of(own)) if own else {}
     nodes_by_row: dict[tuple[_Row, int], list[int]] = {}
     for node, answer in answers.items():
         if not isinstance(answer, NodeSettings):
             session.output.warn(f"the tokens of node {node} are unknown: {answer.message}")
             session.exit_code = ExitCode.DEGRADED
             continue
-        has_our_file = isinstance(compared.get(node), NodeSettings)
+        has_our_file = isinstance(answers_to_tag.get(node), NodeSettings)
         reported = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
-        # Without their ids, two tokens of one owner look the same, so equal rows are numbered.
-        for row, count in Counter(map(_row, own if has_our_file else reported)).items():
-            for number in range(count):
-                nodes_by_row.setdefault((row, number), []).append(node)
+        for numbered_row in _numbered_rows(own if has_our_file else reported):
+            nodes_by_row.setdefault(numbered_row, []).append(node)
     return [(row, admitting) for (row, _number), admitting in nodes_by_row.items()]
+
+
+def _numbered_rows(lines: Sequence[TokenLine]) -> list[tuple[_Row, int]]:
+    """Return the row of each line, with a number that tells equal rows apart.
+
+    Without their ids, two tokens of one owner look the same.
+    """
+    counts = Counter(map(_row, lines))
+    return [(row, number) for row, count in counts.items() for number in range(count)]
 
 
 @timeout_means(None)
@@ -303,6 +314,7 @@ def _has_own_credential(settings: Settings, lines: Sequence[TokenLine]) -> bool:
 def _rules_to_revoke(
     folder: CertificateFolder, names: list[str], revoked: list[TokenLine], left: list[TokenLine]
 ) -> Iterator[Finding]:
+    # A line that names only the owner admits any certificate of that owner, including a revoked one.
     owners = {owner_of(one.host) for one in revoked if one.host}
     by_name = [line for line in left if line.host in owners]
     measured = f"the line `{by_name[0]}` would still admit the certificate" if by_name else "no other line admits them"

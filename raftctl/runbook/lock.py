@@ -5,7 +5,8 @@ The key's value names the holder, the expiry, and the progress of the run. The l
 compare-and-set on the key's revision, so only one of two concurrent attempts succeeds, and a run that lost
 the lock notices at the next renewal. The lock expires if its holder dies. Rules:
 1. The lock expires by the cluster's time, which is the median of the nodes' clocks, and not by the clock of
-   an operator's machine. Version 0.1 uses the operator's clock, so expiry takes effect `CLOCK_SKEW_S` later.
+   an operator's machine. Version 0.1 does use the operator's clock, so a lock counts as expired only
+   `CLOCK_SKEW_S` after its expiry time.
    If a lock expires early, its former holder notices that before the next step.
 2. Without a quorum no run can renew or take the lock, so the present holder continues, and tries
    again.
@@ -133,8 +134,8 @@ class ClusterClock:
             ahead = [(least + most) / 2 for least, most in self._client.clocks(ids).values()]
             offset_s = statistics.median(ahead if len(ahead) % 2 else [*ahead, 0.0])
             self._measured = dt.datetime.now(dt.UTC) + dt.timedelta(seconds=offset_s), time.monotonic()
-        then, at = self._measured
-        return then + dt.timedelta(seconds=time.monotonic() - at)
+        cluster_time, measured_at = self._measured
+        return cluster_time + dt.timedelta(seconds=time.monotonic() - measured_at)
 
 
 def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale: bool = False) -> HeldLock | None:
@@ -235,18 +236,25 @@ class ClusterLock:
             if held is not None and held.holder.token == self._token:  # an earlier write succeeded, but its reply was lost
                 self._revision = held.revision
                 return
-            if self._finishes is not None:
-                if held is None or held.holder != self._finishes:
-                    message = f"run {printable(self._finishes.run)} has made progress since the plan was made"
-                    raise CtlError("locked", message, unchanged=True, hint=see("status"), rule_ids=["no-lock"])
-            elif held is not None and not force and not self._may_replace(held, resuming=resuming):
-                raise self._locked(held)
+            self._check_may_take(held, force=force, resuming=resuming)
             if self._put(held.revision if held is not None else None):
                 return
         if self._unclear is not None:
             message = f"{self._unclear.message}; the cluster lock may have been acquired, and expires within {TTL_S:g} s"
             raise CtlError(self._unclear.code, message, hint=self._unclear.hint, rule_ids=["no-lock"])
         raise CtlError("locked", "other runs keep taking the cluster lock", hint="try again", rule_ids=["no-lock"])
+
+    def _check_may_take(self, held: HeldLock | None, *, force: bool, resuming: bool) -> None:
+        """Raise `locked` unless this run may take the lock as it was read. `held` is None if the lock is free."""
+        if self._finishes is not None:
+            if held is None or held.holder != self._finishes:
+                message = f"run {printable(self._finishes.run)} has made progress since the plan was made"
+                raise CtlError("locked", message, unchanged=True, hint=see("status"), rule_ids=["no-lock"])
+            return
+        if held is None or force:
+            return
+        if not self._may_replace(held, resuming=resuming):
+            raise self._locked(held)
 
     def _read(self) -> HeldLock | None:
         return read_lock(self._client, self._clock)
@@ -336,19 +344,23 @@ class ClusterLock:
             # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
             held = self._read()
             if held is not None and held.holder.token == self._token:
-                self._revision = held.revision
-                self._renew_soon()  # the key was written at an unknown time
-                if held.holder.stage != self._stage:  # an earlier write took effect late
-                    self._put(held.revision)
+                self._adopt(held)
                 return
         except CtlError as error:
             if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
                 raise
-            self._renew_soon()
+            self._renew_soon()  # nothing shows that the lock is lost, so the run continues (rule 2)
             return
         hint = either("when that run has ended", _continuing(self._run_id))
         message = f"this run lost the cluster lock, which is held by {held or 'an unknown run'}"
         raise CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
+
+    def _adopt(self, held: HeldLock) -> None:
+        """Continue with a value that this process has written, although no reply has confirmed the write."""
+        self._revision = held.revision
+        self._renew_soon()  # the key was written at an unknown time
+        if held.holder.stage != self._stage:  # an earlier write took effect late
+            self._put(held.revision)
 
     def _renew_soon(self) -> None:
         """Make the next renewal due after a tenth of the usual interval."""

@@ -72,6 +72,7 @@ class _Walk:
         """The converted form of each object, because an object may occur twice or contain itself."""
 
     def visit(self, value: Any, annotation: Any) -> Any:
+        """Return the value with the annotated type. A result that cannot be converted is returned as it is."""
         if (type(value) is annotation and annotation in SCALARS) or (value is None and self._role is Role.STORED):
             return value
         try:
@@ -86,6 +87,7 @@ class _Walk:
             raise
 
     def _visit(self, value: Any, annotation: Any) -> Any:
+        """Choose the conversion by the kind of the annotation, which has passed through `bare`."""
         cls = get_origin(annotation) or annotation
         arguments = get_args(annotation)
         if cls in (Any, object):
@@ -109,12 +111,19 @@ class _Walk:
         """Return the value unchanged if it fits an option of the union. Otherwise convert it to the
         first option that accepts it, trying Pydantic models last.
         """
-        # The options whose outermost type the value has come first.
-        options = sorted(get_args(union), key=lambda it: (not _is_instance(value, bare(it)), bool(model_fields(bare(it)))))
+
+        def trial_order(option: Any) -> tuple[bool, bool]:
+            has_other_type = not _is_instance(value, bare(option))
+            is_model = bool(model_fields(bare(option)))
+            return has_other_type, is_model  # False sorts first
+
+        options = sorted(get_args(union), key=trial_order)
         role = self._role
         converted = list[Any]()
         if role is Role.RESULT and not _is_instance(value, bare(options[0])):
-            self._role = Role.ARGUMENT  # an option that does not fit must raise, so that the next one is tried
+            # No option has the value's type. In a result, a failed conversion returns the value unchanged, which
+            # would look like a fit. In an argument it raises, so that the next option is tried.
+            self._role = Role.ARGUMENT
         try:
             for option in options:
                 if converted and not _is_instance(value, bare(option)):
@@ -132,10 +141,13 @@ class _Walk:
         return self.visit(_converted(value, union), union)  # no option took the value, so msgspec decides
 
     def _items(self, items: Iterable[Any], annotation: Any) -> list[Any]:
+        """Return the converted items of a collection, which all have the same annotation."""
         values = [*items]
         is_scalar = annotation in (Any, *SCALARS)
-        if is_scalar and {*map(type, values)} <= (SCALARS if annotation is Any else {annotation}):
-            return values
+        if is_scalar:
+            fitting_types = SCALARS if annotation is Any else {annotation}
+            if {*map(type, values)} <= fitting_types:
+                return values
         # A large result usually fits, and `_fit` finds that out much faster than a visit of each item.
         if len(values) >= ROWS_MIN and self._role is Role.RESULT:
             with suppress(AttributeError, *_MISFITS):
@@ -159,32 +171,35 @@ class _Walk:
         annotation = bare(annotation)
         cls = get_origin(annotation) or annotation
         arguments = get_args(annotation)
-        if types <= _LEAVES.intersection(arguments if cls in (Union, UnionType) else [cls]):
+        options = arguments if cls in (Union, UnionType) else [cls]
+        if types <= _LEAVES.intersection(options):
             return True
         if cls in (Any, object):
             return is_plain([*values])
         if len(types) > 1:
             return all(self._fit([it for it in values if type(it) is one], annotation, *outer) for one in types)
+        # From here on, all values have the same type, so the first value stands for all of them.
         if cls in (Union, UnionType):
             return any(_is_instance(values[0], bare(it)) and self._fit(values, it, *outer) for it in arguments)
         if cls is Literal:
             return all(_is_instance(value, annotation) for value in {*values})
-        if not isinstance(cls, type):
+        if not isinstance(cls, type):  # `_visit` leaves these values unchanged
             return True
         if annotation in outer or not _is_instance(values[0], cls):
             return False
-        # Like `_object`, look into a shared object only once.
-        distinct = dict(zip(map(id, values), values, strict=True))
-        objects = distinct if declared_fields(*types) else {}
-        if visited := objects.keys() & self._objects.keys():
-            for address in visited:
-                if self._objects[address] is not objects.pop(address):  # it had to be converted
+        # Like `_object`, look into a shared object only once. Only values with declared fields count as objects.
+        values_by_id = dict(zip(map(id, values), values, strict=True))
+        objects_to_check = values_by_id if declared_fields(*types) else {}
+        if visited_ids := objects_to_check.keys() & self._objects.keys():
+            for visited_id in visited_ids:
+                original = objects_to_check.pop(visited_id)
+                if self._objects[visited_id] is not original:  # it had to be converted
                     return False
-            return self._fit([*objects.values()], annotation, *outer)
-        columns = _columns([*distinct.values()], cls, arguments)
+            return self._fit([*objects_to_check.values()], annotation, *outer)
+        columns = _columns([*values_by_id.values()], cls, arguments)
         all_fit = all(self._fit(column, inner, annotation, *outer) for column, inner in columns)
         if all_fit:
-            self._objects.update(objects)
+            self._objects.update(objects_to_check)  # each is its own converted form
         return all_fit
 
     def _sequence(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
@@ -266,19 +281,26 @@ def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Ite
         ValueError: The values have to be visited one by one.
     """
     actual: Any = type(values[0])
-    first, second = (*arguments, Any, Any)[:2]
-    if is_typeddict(cls) and actual is dict and (hints := hints_of(cls)).keys() >= {*chain.from_iterable(values)}:
-        return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
+    if is_typeddict(cls) and actual is dict:
+        hints = hints_of(cls)
+        all_keys_are_declared = hints.keys() >= {*chain.from_iterable(values)}
+        if all_keys_are_declared:
+            return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
     if is_typeddict(cls) or (is_abstract_collection(cls) and actual not in (list, dict)):
         raise ValueError("the container itself may be converted")
     if actual in MAPPINGS:
-        return [([*chain.from_iterable(values)], first), ([*chain.from_iterable(map(dict.values, values))], second)]
-    if cls is tuple and arguments and ... not in arguments:
+        key_type, item_type = (*arguments, Any, Any)[:2]
+        keys = [*chain.from_iterable(values)]
+        items = [*chain.from_iterable(map(dict.values, values))]
+        return [(keys, key_type), (items, item_type)]
+    if cls is tuple and arguments and ... not in arguments:  # a tuple of fixed length has a column for each position
         return zip(zip(*values, strict=True), arguments, strict=True)
     if actual in SEQUENCES:
-        return [([*chain.from_iterable(values)], first)]
-    if issubclass(actual, tuple) and hasattr(actual, "_fields"):
-        return zip(zip(*values, strict=True), map(hints_of(actual).get, actual._fields, repeat(Any)), strict=True)
+        return [([*chain.from_iterable(values)], arguments[0] if arguments else Any)]
+    if issubclass(actual, tuple) and hasattr(actual, "_fields"):  # a named tuple has a column for each field
+        columns = zip(*values, strict=True)
+        field_types = map(hints_of(actual).get, actual._fields, repeat(Any))
+        return zip(columns, field_types, strict=True)
     return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(actual).items()]
 
 

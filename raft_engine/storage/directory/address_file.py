@@ -5,9 +5,9 @@ When most members have moved at once, no leader can be elected to change the con
 operator gives the new addresses to each node, and the next leader writes them into the
 configuration.
 
-`raft-engine set-address` writes this file for members that moved while there was no leader: `{"ID":
-{"raft": …, "management": …}}`. The file overrides the cluster's configuration until the configuration
-has the same addresses. The file is then removed. Earlier versions ignore the file.
+`raft-engine set-address` writes this file, in the form `{"ID": {"raft": …, "management": …}}`. The file
+overrides the cluster's configuration until the configuration has the same addresses. The file is then
+removed. Earlier versions ignore the file.
 """
 
 from __future__ import annotations

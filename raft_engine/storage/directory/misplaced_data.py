@@ -85,19 +85,13 @@ def _siblings(path: Path) -> Iterator[Path]:
 
 
 def _not_mounted(path: Path, fstab: Path) -> Path | None:
-    """Return the mount point on the path at which nothing is mounted, if any."""
+    """Return a mount point on the path that `fstab` lists, but at which nothing is mounted, if there is one."""
     try:
         lines = fstab.read_text("utf-8", "replace").splitlines()
     except OSError:
         return None
     real = Path(os.path.realpath(path))
-    for line in lines:
-        fields = line.split()
-        if len(fields) < 4 or fields[0].startswith("#"):
-            continue
-        source = Path(fields[0].replace("\\040", " "))
-        point = Path(fields[1].replace("\\040", " "))
-        options = fields[3].split(",")
+    for source, point, options in _fstab_entries(lines):
         is_on_path = real.is_relative_to(point) or path.is_relative_to(point)
         if "noauto" in options or not point.is_absolute() or not is_on_path:
             continue
@@ -106,6 +100,16 @@ def _not_mounted(path: Path, fstab: Path) -> Path | None:
         if not is_mounted:
             return point
     return None
+
+
+def _fstab_entries(lines: list[str]) -> Iterator[tuple[Path, Path, list[str]]]:
+    """Yield the source, the mount point and the options of each entry. The file writes a space as an octal escape."""
+    for line in lines:
+        fields = line.split()
+        if len(fields) < 4 or fields[0].startswith("#"):
+            continue
+        source, point, _file_system, options = fields[:4]
+        yield Path(source.replace("\\040", " ")), Path(point.replace("\\040", " ")), options.split(",")
 
 
 def _is_bound(source: Path, point: Path) -> bool:
@@ -118,6 +122,7 @@ def _is_bound(source: Path, point: Path) -> bool:
         return source.samefile(point)
     real = os.path.realpath(point).replace(" ", "\\040")
     with suppress(OSError):
+        # Each line names the directory that is mounted, as a path within its file system, and then the mount point.
         mounts = [line.split(" ")[3:5] for line in _MOUNTS.read_text("utf-8", "replace").split("\n") if line]
-        return any(place == real and not real.endswith(root) for root, place in mounts)
+        return any(mount_point == real and not real.endswith(directory) for directory, mount_point in mounts)
     return False

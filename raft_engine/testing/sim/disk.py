@@ -632,18 +632,13 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
             Loss 0 loses nothing, and loss 1 loses everything.
     """
     durable = disk.durable.freeze()
+    # Losses that keep the same changes of names have the same paths, so each layout is computed once.
     layouts: dict[tuple[Change, ...], tuple[int, list[int]]] = {}
     yielded_keys: set[int] = set()
     for number, (what, kept) in enumerate(_survivors(disk.pending)):
         if not is_due(number):
             continue
-        files = durable.copy()
-        name_changes: tuple[Change, ...] = ()
-        for change in kept:
-            if isinstance(change, _OF_CONTENT):
-                files[change.node] = _changed(files[change.node], change)
-            else:
-                name_changes += (change,)
+        files, name_changes = _with_changes(durable, kept)
         if name_changes not in layouts:
             layouts[name_changes] = _layout(disk.durable, name_changes)
         layout, nodes = layouts[name_changes]
@@ -652,6 +647,18 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
         if key not in yielded_keys:
             yielded_keys.add(key)
             yield Loss(what, disk, kept, layout, nodes, contents, key)
+
+
+def _with_changes(contents: dict[int, bytes], changes: list[Change]) -> tuple[dict[int, bytes], tuple[Change, ...]]:
+    """Return a copy of `contents` with the writes and cuts applied, and the remaining changes, which are of names."""
+    files = contents.copy()
+    name_changes: tuple[Change, ...] = ()
+    for change in changes:
+        if isinstance(change, _OF_CONTENT):
+            files[change.node] = _changed(files[change.node], change)
+        else:
+            name_changes += (change,)
+    return files, name_changes
 
 
 @lru_cache(maxsize=512)
@@ -676,7 +683,7 @@ def _layout(tree: Tree, name_changes: Sequence[Change]) -> tuple[int, list[int]]
         if node in tree.names:
             names = sorted(tree.names[node])
             listings.append((at, *names))
-            nodes.extend(map(tree.names[node].__getitem__, names))
+            nodes.extend([tree.names[node][name] for name in names])
     return hash(tuple(listings)), nodes
 
 

@@ -86,34 +86,40 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
         raise CtlError("refused", message, hint=Advice("promote it first", Command("member promote", node)))
     leader = observed.leader_id
     voters = [status for status in observed.of_members if status.node_id not in learners]
-    chosen = sorted((status for status in voters if node in {None, status.node_id}), key=lambda one: one.leads)
+    chosen = [status for status in voters if node is None or status.node_id == node]
     if not chosen:
         raise CtlError("node_not_found", f"node {node} is not a member, or does not answer", hint=see("nodes"))
-
-    def action(status: NodeStatus) -> Action:
-        size = human_bytes(_etcd(status).size_bytes)
-        first = f"node {leader} transfers leadership, then " if status.node_id == leader and len(voters) > 1 else ""
-        return Action(
-            name="defragment",
-            what=f"defragment node {status.node_id} of cluster {observed.cluster}",
-            node=status.node_id,
-            requested=requests.Request(),
-            tier=Tier.MODERATE,
-            cluster=observed.cluster,
-            send=lambda: client.defragment(status.node_id),
-            seen=lambda _after: None,
-            findings=defragment_rules(observed),
-            steps=[
-                f"{first}node {status.node_id} answers no requests while it rewrites its database of {size}",
-                f"its disk must have {human_bytes(_etcd(status).in_use_bytes)} free for the copy",
-            ],
-        )
-
-    # etcd counts space as unused only after further writes, which a full database refuses
+    chosen.sort(key=lambda status: status.leads)  # False sorts first, so the leader comes last
+    # etcd counts space as unused only after further writes, which a full database refuses.
+    # So the threshold is ignored while a database is full.
     is_full = observed.has_alarm("nospace")
     if threshold is not None and not is_full:
         chosen = [status for status in chosen if threshold.is_met_by(status)]
-    return [action(status) for status in chosen]
+    return [
+        _defragment_one(client, observed, status, transfers_first=status.node_id == leader and len(voters) > 1)
+        for status in chosen
+    ]
+
+
+def _defragment_one(client: EtcdClient, observed: Observation, status: NodeStatus, *, transfers_first: bool) -> Action:
+    """Return the action for one voter. With `transfers_first`, the plan says that the voter first transfers leadership."""
+    size = human_bytes(_etcd(status).size_bytes)
+    first = f"node {status.node_id} transfers leadership, then " if transfers_first else ""
+    return Action(
+        name="defragment",
+        what=f"defragment node {status.node_id} of cluster {observed.cluster}",
+        node=status.node_id,
+        requested=requests.Request(),
+        tier=Tier.MODERATE,
+        cluster=observed.cluster,
+        send=lambda: client.defragment(status.node_id),
+        seen=lambda _after: None,
+        findings=defragment_rules(observed),
+        steps=[
+            f"{first}node {status.node_id} answers no requests while it rewrites its database of {size}",
+            f"its disk must have {human_bytes(_etcd(status).in_use_bytes)} free for the copy",
+        ],
+    )
 
 
 def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
@@ -140,7 +146,8 @@ def _has_free_quota(observed: Observation) -> Finding:
         etcd = _etcd(status)
         if etcd.quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes:
             full.append(f"node {status.node_id} uses {human_bytes(etcd.in_use_bytes)} of {human_bytes(etcd.quota_bytes)}")
-    # A compaction may have to wait for these alarms, and etcd raises `nospace` again by itself.
+    # These alarms may block the compaction that would free space, so the rule passes while one is raised.
+    # If the database is still full afterwards, etcd raises `nospace` again by itself.
     blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
     revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
     return finding(

@@ -201,12 +201,13 @@ class CommandDriver(Driver):
             self._run("check")
 
     def _stop(self) -> None:
-        with sparing_others(self.run, self.node, self._start_of) as check_others:
+        with sparing_others(self.run, self.node, self._start_node) as check_others:
             self._run("stop")
             check_others()
             self._until(runs=False)
 
-    def _start_of(self, node: int) -> None:
+    def _start_node(self, node: int) -> None:
+        """Run the command `start` of this node or of another one, without waiting for its effect."""
         entry = self.run.session.settings.node(node)
         driver = self if node == self.node else CommandDriver(self.run, node, entry, wipes=False)
         driver._run("start")  # noqa: SLF001 (the same class)

@@ -1,9 +1,17 @@
 """Parses and judges what a driver's commands `check` and `stop` report about a member's machine.
 
 A report is the lines of the output that have the form `raftctl: NAME=VALUE`. Each line is optional, so a
-command that only succeeds or fails is a valid `check`. A `check` fails only for what every job needs. It reports
-the conditions of single jobs as `cannot-restart`, `cannot-load` (a restore), `cannot-join` (a rebuild) and
-`cannot-write` (both). Each line `changes` names a file that a rebuild edits.
+command that only succeeds or fails is a valid `check`.
+
+A run restarts a member, restores a snapshot on it, or rebuilds it. `check` fails only for a fault that prevents
+all three. It reports a fault that prevents only some of them in one of these lines, with the reason as the value:
+
+    cannot-restart   prevents a restart
+    cannot-load      prevents a restore
+    cannot-join      prevents a rebuild
+    cannot-write     prevents a restore and a rebuild
+
+Each line `changes` names a file that a rebuild edits.
 """
 
 from __future__ import annotations
@@ -84,8 +92,10 @@ class MachineReport:
         """Check that the machine of the member `name` can do what a run needs.
 
         Args:
-            finds_directories: Whether the script uses the directories that it has looked up itself.
-            peer_url: Identifies a member that has another name by now. Only a join needs the name itself.
+            finds_directories: Whether the driver's script looks up the member's directories itself. For a static
+                pod, the directories that it reports must then be those of the manifest.
+            peer_url: The member's peer URL. A machine that reports another name is accepted if it has this URL,
+                unless the run wipes the member, because a join needs the right name.
 
         Raises:
             CtlError: `refused` if the machine cannot do what the run needs.

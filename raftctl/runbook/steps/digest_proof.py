@@ -80,21 +80,32 @@ def prove_equal(run: Run, target: int) -> Proof:
     """
     if run.inherited_steps:
         _check_log(run, target)
+    proof = _first_proof(run, target)
+    if proof is None:
+        message = (
+            f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
+        )
+        raise CtlError("needs_attention", message)
+    if not proof.comparable:
+        run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
+    return proof
+
+
+def _first_proof(run: Run, target: int) -> Proof | None:
+    """Return the first proof that a comparison gives, or None if `MARKS_MAX` retries give none.
+
+    The first comparison uses the installed database, unless the run was resumed. Each retry uses a marker entry.
+    """
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
-    for attempt in range(MARKS_MAX + 1):
-        # The first attempt is an extra one, which needs no marker entry unless the run was resumed.
-        tries_installed = attempt == 0 and not run.inherited_steps
-        proof = _compare_installed(run, target) if tries_installed else _compare(run, target)
+    proof = _compare(run, target) if run.inherited_steps else _compare_installed(run, target)
+    if proof is not None:
+        return proof
+    for _ in range(MARKS_MAX):
+        proof = _compare(run, target)
         if proof is not None:
-            if not proof.comparable:
-                run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
             return proof
-        if attempt > 0:
-            again()  # renews the lock and waits a moment; `MARKS_MAX` ends the loop, not the time
-    message = (
-        f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
-    )
-    raise CtlError("needs_attention", message)
+        again()  # renews the lock and waits a moment; `MARKS_MAX` ends the loop, not the time
+    return None
 
 
 def _check_log(run: Run, target: int) -> None:
@@ -122,11 +133,11 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
         if error.code == "lock_lost":
             raise
         return None
-    return _proof(digests, target, leader.node_id, leader.node_id)
+    return _proof(digests, target, other=leader.node_id, leader=leader.node_id)
 
 
 def _compare(run: Run, target: int) -> Proof | None:
-    """Return the proof, or None if another marker entry is needed."""
+    """Append a marker entry, and return the proof at that entry. Return None if another marker entry is needed."""
     begun = time.monotonic()
     try:
         mark = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
