@@ -86,7 +86,7 @@ class Command:
     def on_cluster(self, options: Mapping[str, object]) -> Self:
         """Return the command with the options that choose a cluster. The command's own options take precedence."""
         own = {name for name, value in {**self.options, **self.cluster_options}.items() if value}
-        if "c" in own:  # the credentials of one context must not go to another
+        if "c" in own:  # the command names its own context with -c, and must not get the credentials of another
             return self
         added = {name: value for name, value in options.items() if name not in own}
         return self._but(cluster_options={**self.cluster_options, **added})
@@ -146,9 +146,12 @@ def _words(options: Mapping[str, object]) -> list[str]:
     words = []
     for name, given in options.items():
         flag = f"-{name}" if len(name) == 1 else f"--{name.rstrip('_').replace('_', '-')}"
-        for value in given if isinstance(given, list) else [given]:
-            if value is not None and value is not False:
-                words += [flag] if value is True else [flag, str(value)]
+        values = given if isinstance(given, list) else [given]
+        for value in values:
+            if value is True:
+                words.append(flag)
+            elif value is not None and value is not False:
+                words += [flag, str(value)]
     return words
 
 
@@ -192,8 +195,11 @@ class Advice:
 
     def under(self, condition: str) -> Advice:
         """Return the advice with words before its first step, such as "once there is a quorum"."""
-        first = [Step(": ".join(filter(None, (condition, step.text))), step.command) for step in self.steps[:1]]
-        return Advice(*first, *self.steps[1:])
+        if not self.steps:
+            return Advice()
+        first, *rest = self.steps
+        text = ": ".join(filter(None, (condition, first.text)))
+        return Advice(Step(text, first.command), *rest)
 
     def with_commands(self, change: Callable[[Command], Command]) -> Advice:
         """Return the advice with each command replaced by `change(command)`."""

@@ -11,6 +11,9 @@ Rules:
    once.
 4. Only a quorum of the other voters can admit an emptied node. If there is none, the permission is
    given with a warning: it still serves a node that has kept its vote.
+
+A target is *armed* while it has the permission. It is *fenced* (in the mode `REVERTED`) if it has lost
+acknowledged entries without the permission, and then counts for no quorum.
 Source: openraft `raft/trigger.rs` (`allow_next_revert`), `progress/entry/update.rs`.
 """
 
@@ -40,7 +43,7 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         detail = f"node {me} is the leader, and only a follower can be allowed to revert"
         out.respond(event.ticket, Refusal(RefusalCode.IS_LEADER, detail, me, hint="transfer leadership first"))
         return
-    # A node is two targets while one of its incarnations replaces the other.
+    # While a new incarnation of a node replaces the old one, the leader has a target for each.
     targets = [progress for progress in leader.progress.values() if progress.peer.node_id == event.to]
     if not targets:
         detail = f"node {event.to} is not a member; the cluster has {state.members_in_words()}"
@@ -83,23 +86,33 @@ def _set(
     if not event.allow:
         progress.armed_until = None
         detail = f"node {node_id} may no longer revert" if was_armed else f"node {node_id} was not allowed to revert"
-        return TriggerOutcome(was_armed, True, detail, {"to": node_id, "allow": False, "term": state.term})
+        return TriggerOutcome(
+            changed=was_armed, observed=True, detail=detail, effective={"to": node_id, "allow": False, "term": state.term}
+        )
     progress.armed_until = now + event.ttl_ms if event.ttl_ms > 0 else float("inf")
     progress.armed_upto = progress.promised
     effective: dict[str, object] = {"to": node_id, "allow": True, "term": state.term, "ttl_ms": event.ttl_ms or None}
     out.report("revert_armed", f"node {node_id} may revert once", node_id)
     if progress.mode is Mode.REVERTED and not progress.replaced_by and not progress.rolled_back:
-        # Send the log again from its beginning. If that is purged, probe backwards from its end.
+        # The fenced target is still the same incarnation, so it is re-admitted at once (rule 3). Send the log
+        # again from its beginning. If that is purged, probe backwards from its end.
         progress.forget(state.next_session())
         progress.next = 1 if not state.log.purged.index else state.log.last.index + 1
         out.report("revert_allowed", f"node {node_id} is re-admitted", node_id)
         restart(state, leader, progress, now, out)
-        return TriggerOutcome(True, True, f"node {node_id} had reverted; it is re-admitted", effective | {"used": True})
+        return TriggerOutcome(
+            changed=True,
+            observed=True,
+            detail=f"node {node_id} had reverted; it is re-admitted",
+            effective=effective | {"used": True},
+        )
     if progress.mode is Mode.REVERTED:
         what = "returned blank" if progress.replaced_by else "runs on an older copy of its data directory; empty it first"
         detail = f"node {node_id} {what}; it is re-admitted as a new incarnation"
-        return TriggerOutcome(not was_armed, True, detail, effective)
+        return TriggerOutcome(changed=not was_armed, observed=True, detail=detail, effective=effective)
     # The target may lose its entries at any time now, so they no longer count (rule 2).
     progress.matching = 0
     restart(state, leader, progress, now, out)
-    return TriggerOutcome(not was_armed, True, f"node {node_id} may revert once", effective)
+    return TriggerOutcome(
+        changed=not was_armed, observed=True, detail=f"node {node_id} may revert once", effective=effective
+    )

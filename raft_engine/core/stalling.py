@@ -18,7 +18,7 @@ Rules:
    but not before an election timeout, and hands over to a fit voter if the others commit the probe within
    an election timeout. A log that has recently been that slow is merely busy, and rule 4 applies to it.
 
-Rules 5 and 6 remember 20 timeouts. Waits are measured as follows:
+"A while" in rule 5 and "recently" in rule 6 both mean 20 timeouts. Waits are measured as follows:
 
 - The core checks at each tick whether a write of the log has completed. This costs a write nothing, and
   covers every kind of log.
@@ -51,7 +51,10 @@ EARLY_SHARE: Final = 0.2
 
 
 def ran_ms(state: RaftState, now: Millis) -> Millis:
-    """Return how much of the time since the last tick counts as a wait. In a longer gap, the process did not run."""
+    """Return how much of the time since the last tick counts as a wait.
+
+    That is at most one heartbeat interval, because a longer gap between ticks means that the process did not run.
+    """
     return min(now - state.ticked_at, float(state.config.heartbeat_interval_ms))
 
 
@@ -95,6 +98,7 @@ def _end_log_wait(state: RaftState, now: Millis) -> None:
 
 
 def _has_waited_long(state: RaftState) -> bool:
+    """Return whether the present wait for the log is long enough for rule 6."""
     config = state.config
     return state.log_waited_ms >= max(config.stall_timeout_ms * EARLY_SHARE, float(config.election_timeout_max_ms))
 
@@ -107,7 +111,11 @@ def _hangs_suddenly(state: RaftState, now: Millis) -> bool:
 
 
 def _stand_back_early(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Take the next step of rule 6: probe, hand over, or release the waiting writers."""
+    """Take the next step of rule 6. A leader probes, and then hands over.
+
+    A former leader may still have writers that wait for its disk. Once it knows the new leader, it tells them
+    that the outcome is unknown.
+    """
     leader = state.leader
     if leader is None:
         if state.known_leader is not None:
@@ -118,9 +126,11 @@ def _stand_back_early(state: RaftState, now: Millis, out: Outbox) -> None:
     if leader.transfer is not None or best is None or best.fitness != Fitness.FIT or not is_ready(state, best, now):
         return
     probe_age_ms = now - leader.probed_at
-    if probe_age_ms > state.log_waited_ms:  # each wait gets one probe
+    if probe_age_ms > state.log_waited_ms:  # the last probe is older than this wait, and each wait gets one probe
         _probe(state, leader, now, out)
-    elif probe_age_ms <= state.config.election_timeout_max_ms and min(best.matching, state.committed) >= leader.probe_index:
+        return
+    is_in_time = probe_age_ms <= state.config.election_timeout_max_ms
+    if is_in_time and best.matching >= leader.probe_index and state.committed >= leader.probe_index:
         detail = f"the log has not answered for {state.log_waited_ms:.0f} ms, while the disks of other voters work"
         out.report("log_hangs", detail, state.me.node_id, warning=True)
         begin_transfer(state, leader, best, now, out, is_named=False)
@@ -135,7 +145,8 @@ def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: 
     """Begin or prolong a stall if the node has waited for `what` long enough."""
     timeout = state.config.stall_timeout_ms
     me = state.me.node_id
-    if waited_ms < timeout * (0.5 if state.stall else 1.0):  # half a timeout prolongs a stall (rule 2)
+    share_needed = 0.5 if state.stall else 1.0  # half a timeout prolongs a stall (rule 2)
+    if waited_ms < timeout * share_needed:
         return
     state.stalled_at = now
     if not state.stall:
@@ -149,18 +160,24 @@ def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: 
 
 
 def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
-    """Append a probe, or begin the transfer that the last probe justifies."""
+    """Take the next step of rule 4. Hand over if a recent probe justifies that, or probe again after half a timeout."""
     best = best_successor(state, leader, now)
     if leader.transfer is not None or best is None or best.fitness >= Fitness.HALTED or not is_ready(state, best, now):
         return
     probe_age_in_timeouts = (now - leader.probed_at) / state.config.stall_timeout_ms
     if probe_age_in_timeouts > 0.5:
         _probe(state, leader, now, out)
-    elif best.matching >= leader.probe_index and _can_elect(state, leader, now):
-        # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
-        is_certain = probe_age_in_timeouts > 0.25 or state.log_waited_ms >= state.config.stall_timeout_ms
-        if is_certain and (best.fitness == Fitness.FIT or state.applied.index < leader.probe_index):
-            begin_transfer(state, leader, best, now, out, is_named=False)
+        return
+    if best.matching < leader.probe_index or not _can_elect(state, leader, now):
+        return
+    # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
+    is_log_stalled = state.log_waited_ms >= state.config.stall_timeout_ms
+    voters_had_time = probe_age_in_timeouts > 0.25
+    if not is_log_stalled and not voters_had_time:
+        return
+    has_applied_probe = state.applied.index >= leader.probe_index
+    if best.fitness == Fitness.FIT or not has_applied_probe:  # rule 5
+        begin_transfer(state, leader, best, now, out, is_named=False)
 
 
 def _can_elect(state: RaftState, leader: LeaderState, now: Millis) -> bool:

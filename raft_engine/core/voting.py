@@ -155,7 +155,7 @@ def forward_held_writes(state: RaftState, out: Outbox) -> None:
 
 
 def fail_reads(state: RaftState, out: Outbox) -> None:
-    """Refuse the reads that the former leader was to confirm."""
+    """Refuse the reads that the former leader was to confirm. A read that already has its read index stays."""
     state.read_question = 0
     for number in [number for number, read in state.read_waiters.items() if not read.index]:
         out.respond_reads(state.read_waiters.pop(number).tickets, state.refuse_not_leader())
@@ -232,12 +232,14 @@ def _why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: 
 
 
 def _must_hold(state: RaftState) -> LogId:
-    """Return the entry that a candidate's log must reach. That is the end of this log or, while this
-    node recovers, the entry that was written before it was wiped (see `barrier`).
+    """Return the entry that a candidate's log must reach to get this node's vote.
 
-    Every later leader of the configuration that held the barrier has that entry. A node of an
-    earlier configuration may have missed the change, and must not be elected because the wiped node
-    lost its log.
+    Normally, that is the end of this node's log. But a node that recovers from a wipe has lost entries,
+    and a candidate must not win only because of that loss. So the node also demands the barrier entry
+    that was written before the wipe (see `barrier`).
+
+    Every later leader of the configuration that held the barrier has that entry. The demand stops a
+    candidate that is still in an earlier configuration, because it has missed the change.
     """
     last = state.log.last
     return last if state.recovery is None else max(last, state.recovery.until)

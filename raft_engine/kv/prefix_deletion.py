@@ -20,8 +20,8 @@ from raft_engine.kv.operator_keys import KEY_PREFIX
 from raft_engine.kv.store import KeyValueStore
 
 FIRST_KEYS: Final = 256
-"""The first entry is small. A node that has to wait for its disk notices that while it applies this
-entry, and then applies the larger entries in a thread.
+"""The most keys in the first entry of a deletion. The entry is small, so that a node finds out at little cost
+whether it has to wait for its disk. If so, the node applies the later, larger entries in a thread.
 """
 YIELD_S: Final = 2.0
 """The longest pause after an entry. The client waits for its reply meanwhile."""
@@ -46,9 +46,10 @@ class Deletion(NamedTuple):
 def next_deletion(store: KeyValueStore, prefix: bytes, after: bytes, revision: int, limit: int) -> Deletion:
     """Return the deletion of at most `limit` keys. The keys of raftctl are left out. This function blocks."""
     rows, following = store.scan(prefix, after, min(limit, store.changes_max))
-    if KEY_PREFIX.startswith(prefix) or prefix.startswith(KEY_PREFIX):
+    may_match_raftctl_keys = KEY_PREFIX.startswith(prefix) or prefix.startswith(KEY_PREFIX)
+    if may_match_raftctl_keys:
         rows = [row for row in rows if not row[0].startswith(KEY_PREFIX)]
-    operations = [(DELETE, key, b"", written) for key, _, written in rows if written <= revision]
+    operations = [(DELETE, key, b"", key_revision) for key, _, key_revision in rows if key_revision <= revision]
     data = msgspec.msgpack.encode((COMMAND_VERSION, None, operations)) if operations else b""
-    kept = [key for key, _, written in rows if written > revision]
+    kept = [key for key, _, key_revision in rows if key_revision > revision]
     return Deletion(data, len(operations), kept, following)

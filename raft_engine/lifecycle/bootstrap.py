@@ -160,8 +160,8 @@ async def initialise(
             directory.
 
     Raises:
-        InitializeError: The cluster exists already, or a member cannot participate. The attempt is
-            then undone, except for what the message names.
+        InitializeError: The cluster exists already, or a member cannot participate. If a member does
+            not prepare, the blank members that did prepare are asked to discard their preparation.
     """
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {listed(sorted(members))}")
@@ -181,13 +181,14 @@ async def initialise(
     await _start_all(cluster, cluster_id, me, membership, ask)
 
 
-def started_without(me: BootstrapReply, replies: Mapping[NodeId, BootstrapReply]) -> list[NodeId]:
-    """Return the members of a started cluster whose first configuration does not name this
-    incarnation of `me`.
+def started_without(own_reply: BootstrapReply, replies: Mapping[NodeId, BootstrapReply]) -> list[NodeId]:
+    """Return the members of a started cluster whose first configuration does not name this node.
+
+    `own_reply` is this node's answer to the query. Another incarnation of the node does not count as the node.
     """
-    own = PeerId(me.node_id, me.incarnation)
+    me = PeerId(own_reply.node_id, own_reply.incarnation)
     firsts = {node_id: replies[node_id].membership for node_id in _started(replies)}
-    return sorted(node_id for node_id, first in firsts.items() if first is None or not first.is_voter(own))
+    return sorted(node_id for node_id, first in firsts.items() if first is None or not first.is_voter(me))
 
 
 async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
@@ -241,7 +242,7 @@ def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, N
     has already chosen them.
 
     Raises:
-        InitializeError: A node is unreachable, or refuses the request.
+        InitializeError: A member is prepared or has started, and its attempt cannot be completed with these members.
     """
     begun = {node_id: reply for node_id, reply in replies.items() if reply.state is not BootstrapState.BLANK}
     if not begun:
@@ -339,5 +340,5 @@ def _each(reasons: Mapping[NodeId, str]) -> str:
 
 def names(node_ids: list[NodeId]) -> str:
     """Return the beginning of a sentence about these nodes, such as `node 1 is` or `nodes 1, 2 are`."""
-    listed = ", ".join(map(str, node_ids))
-    return f"node {listed} is" if len(node_ids) == 1 else f"nodes {listed} are"
+    ids = ", ".join(map(str, node_ids))
+    return f"node {ids} is" if len(node_ids) == 1 else f"nodes {ids} are"

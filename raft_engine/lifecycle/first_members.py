@@ -65,6 +65,7 @@ class FirstMembers:
         self._forming: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None
         self._is_expected = False
+        """Whether a member said in the last round of `is_being_admitted` that this node will be admitted."""
 
     @property
     def _identity(self) -> Identity:
@@ -122,16 +123,14 @@ class FirstMembers:
                     self._wait_to_be_admitted(error.detail)
                 return error
         else:
-            started, is_new = await self._started_without_me(members)
+            started = await self._started_without_me(members)
             if started:
-                self._wait_to_be_admitted(f"{bootstrap.names(started)} already in a started cluster", is_new=is_new)
+                why = f"{bootstrap.names(list(started))} already in a started cluster"
+                self._wait_to_be_admitted(why, is_new=self._is_new_to(started))
         return None
 
-    async def _started_without_me(self, members: dict[NodeId, NodeAddress]) -> tuple[list[NodeId], bool]:
-        """Return the members of a started cluster whose first configuration does not name this
-        incarnation of the node. Also return whether that configuration names no incarnation of the
-        node at all.
-        """
+    async def _started_without_me(self, members: dict[NodeId, NodeAddress]) -> dict[NodeId, BootstrapReply]:
+        """Return the replies of the members whose cluster has started without this incarnation of the node."""
         request = BootstrapQuery(self._identity.cluster)
         replies = await asyncio.gather(
             *(self.ask(address.raft, request) for address in members.values()), return_exceptions=True
@@ -140,10 +139,12 @@ class FirstMembers:
             node_id: reply for node_id, reply in zip(members, replies, strict=True) if isinstance(reply, BootstrapReply)
         }
         started = bootstrap.started_without(self.answer(request), answers)
-        reported = [answers[node_id].membership for node_id in started]
-        firsts = [membership for membership in reported if membership is not None]
-        is_new = bool(firsts) and not any(membership.names(self._identity.node_id) for membership in firsts)
-        return started, is_new
+        return {node_id: answers[node_id] for node_id in started}
+
+    def _is_new_to(self, started: Mapping[NodeId, BootstrapReply]) -> bool:
+        """Return whether these replies show that their cluster was formed without any node of this node's id."""
+        firsts = [reply.membership for reply in started.values() if reply.membership is not None]
+        return bool(firsts) and not any(membership.names(self._identity.node_id) for membership in firsts)
 
     def data_elsewhere(self, *, is_member: bool = False) -> str:
         return data_elsewhere(self.data_dir.path, self._identity.cluster, self._identity.node_id, is_member=is_member)

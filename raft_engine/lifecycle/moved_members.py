@@ -22,6 +22,8 @@ RETRY_S = 1.0
 async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
     """Return when the newest configuration has all new addresses, and is committed.
 
+    While this node leads, it proposes the change itself. A moved node that is no longer a member is ignored.
+
     Raises:
         Fatal: The engine must stop.
     """
@@ -30,13 +32,13 @@ async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         metrics = raft.metrics()
         nodes = metrics.membership.membership.nodes
         differing: dict[int, NodeAddress] = {
-            node_id: address for node_id, address in moved.items() if nodes.get(node_id, address) != address
+            node_id: address for node_id, address in moved.items() if node_id in nodes and nodes[node_id] != address
         }
         if nodes and not differing and metrics.membership == metrics.committed_membership:
             logger.info("the cluster's membership now has the new addresses of node %s", ", ".join(map(str, sorted(moved))))
             return
         if raft.is_leader and differing:
-            # Another change is in progress, or another leader is making this change.
+            # The change fails if another one is in progress, or if another leader takes over. The loop then checks again.
             with contextlib.suppress(RaftError):
                 await raft.change_membership(set_addresses=differing)
         await raft.wait_change(version, RETRY_S)

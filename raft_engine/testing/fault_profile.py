@@ -114,12 +114,13 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
 
     The seed draws one of three modes. A "storm" has most kinds of faults at once, and "mixed" has four
     kinds. "focus" has a single kind, because other faults can hide its effects. The last two modes use only
-    the two highest rates of a kind.
+    the two highest rates of a kind. The mode "mixed" has nothing to do with `--profile mixed`.
     """
     chance = _stream("weather", seed)
     choose = chance.choice
     mode = choose(["storm", "storm", "mixed", "focus", "focus"])
-    kinds = sorted(_KINDS.keys() - (_MEMBERSHIP if chance.random() < 0.5 else set()))
+    omits_membership_faults = chance.random() < 0.5
+    kinds = sorted(_KINDS.keys() - _MEMBERSHIP if omits_membership_faults else _KINDS.keys())
     if mode == "storm":
         happening = [kind for kind in kinds if chance.random() < 0.7]
     elif mode == "mixed":
@@ -127,9 +128,10 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     else:
         happening = [choose(_TARGETED)]
     shortest, longest, heartbeat = choose(_TIMEOUTS)
+    rates = {kind: choose(_KINDS[kind] if mode == "storm" else _KINDS[kind][-2:]) for kind in happening}
     faults = replace(
         CALM,
-        **{kind: choose(_KINDS[kind] if mode == "storm" else _KINDS[kind][-2:]) for kind in happening},
+        **rates,
         delay_ms_max=3.0 if mode == "focus" else choose([3.0, 20.0, 60.0]),
         fsync_ms_max=choose([1.0, 8.0, 40.0, 150.0]),
         writes_per_s=choose([5.0, 20.0, 60.0]),
@@ -170,7 +172,9 @@ def _log_bounds_of(seed: int) -> tuple[int, int]:
     runs, both are small enough to matter.
     """
     chance = _stream("log bounds", seed)
-    return (chance.choice([500, 5000]), 0) if chance.random() < 0.3 else (1 << 26, 1 << 26)
+    if chance.random() < 0.3:
+        return chance.choice([500, 5000]), 0
+    return 1 << 26, 1 << 26
 
 
 def rejoin_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
@@ -195,10 +199,10 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     profile = profile_of(seed, nodes)
     chance = _stream("copies weather", seed)
     rates = {kind: _KINDS[kind][0] if chance.random() < 0.25 else 0.0 for kind in sorted(_KINDS)}
-    rates |= {
-        kind: chance.choice(choices) if chance.random() < 0.7 else 0.0 for kind, choices in sorted(_COPY_KINDS.items())
-    }
-    rates |= {"rejoins_per_s": 0.5 if rates["undone_wipes_per_s"] else 0.0, "changes_per_s": rates["changes_per_s"] / 3}
+    for kind, choices in sorted(_COPY_KINDS.items()):
+        rates[kind] = chance.choice(choices) if chance.random() < 0.7 else 0.0
+    rates["rejoins_per_s"] = 0.5 if rates["undone_wipes_per_s"] else 0.0
+    rates["changes_per_s"] /= 3
     rates["resumes_per_s"] = _stream("resumes", seed).choice([0.0, 0.5])
     rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(profile.faults.delay_ms_max, 20.0)}
     shortest, longest, heartbeat = _TIMEOUTS[0]
@@ -213,7 +217,7 @@ def points_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return a fault profile with power failures, in which all or most nodes keep their state on
     disk, take checkpoint snapshots often, and send their files.
     """
-    profile = (rejoin_profile_of if seed % 3 == 0 else profile_of)(seed, nodes)
+    profile = rejoin_profile_of(seed, nodes) if seed % 3 == 0 else profile_of(seed, nodes)
     chance = _stream("points weather", seed)
     rates = {kind: chance.choice(_KINDS[kind]) for kind in ("power_losses_per_s", "disk_crashes_per_s")}
     faults = replace(profile.faults, durable_share=chance.choice([1.0, 1.0, 0.6]), **rates)

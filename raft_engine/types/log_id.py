@@ -1,7 +1,7 @@
 """The id of a log entry.
 
-Two entries with the same id are the same entry. Ids are ordered as in votes: by term, then by
-index.
+Two entries with the same id are the same entry. Ids are ordered as an election compares the ends
+of two logs: by term, then by index.
 Source: Raft paper 5.3, 5.4.1; openraft `log_id/`.
 """
 

@@ -102,27 +102,37 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
     wants_json = not _JSON_WORDS.isdisjoint(arguments)
     if wants_json:
         current.begin(Flags(output=OutputFormat.JSON))  # the line is invalid, but asks for JSON
+    typed = _command_in(arguments)
+    if context is None:
+        return _show_usage(current, message, _see_help(typed), arguments)
     # Typer reports a group without a subcommand as an error whose message is the group's help.
-    if context is not None and message == context.get_help():
+    if message == context.get_help():
         if not wants_json:
             sys.stderr.write(message + "\n")
             return ExitCode.USAGE
         message = f"{context.command_path}: a command is missing"
-    typed = _command_in(arguments)
     # If the command does not work on etcd at all, say that instead of correcting its options.
-    if context is not None and typed and COMMANDS[typed].instead and is_for_etcd(context):
+    if typed and COMMANDS[typed].instead and is_for_etcd(context):
         refusal = CtlError("not_supported", f"{typed} does not work on etcd", hint=instead_on_etcd(typed))
         current.session.output.error(refusal)
         return refusal.exit_code
-    path = typed if context is None else context.command_path.partition(" ")[2]
-    hint = see(path if subcommands(path) else PREFERRED.get(path, path), help=True)
-    equivalent = None if context is None else _equivalent(path, message)
-    if equivalent is not None:  # Typer's guess goes by spelling, and may name the opposite
-        message = _GUESS.sub("", message)
-        hint = equivalent
+    path = context.command_path.partition(" ")[2]  # without the name of the program
+    equivalent = _equivalent(path, message)
+    if equivalent is not None:  # drop Typer's guess, which goes by spelling and may name the opposite
+        return _show_usage(current, _GUESS.sub("", message), equivalent, arguments)
+    return _show_usage(current, message, _see_help(path), arguments)
+
+
+def _show_usage(current: Invocation, message: str, hint: Advice, arguments: Sequence[str]) -> int:
+    """Print a message of the parser on one line, and return the exit code."""
     message = _with_user_masked(message, arguments)
     current.session.output.error(CtlError("usage", " ".join(message.split()), hint=hint))
     return ExitCode.USAGE
+
+
+def _see_help(path: str) -> Advice:
+    """Return the advice to read the help of a group, or of a command under its preferred name."""
+    return see(path if subcommands(path) else PREFERRED.get(path, path), help=True)
 
 
 def _command_in(arguments: Sequence[str]) -> str:

@@ -40,51 +40,84 @@ def init(
 ) -> None:
     """Form a new cluster from its initial members."""
     observed = session.observe()
-    members = {} if abort else _members(session, member or [])
+    if abort:
+        perform(session, [_abort_action(session, observed)])
+        return
+    members = _members(session, member or [])
+    perform(session, [_init_action(session, observed, members)])
+    if not session.flags.dry_run:
+        _bind_context(session)
+
+
+def _init_action(session: Session, observed: Observation, members: dict[int, Address]) -> Action:
+    """Return the action that forms a cluster. It sends nothing if the cluster already has exactly these members."""
     cluster = observed.cluster
     steps = [
         f"node {node_id}: raft {address.raft}, management {address.management}"
         for node_id, address in sorted(members.items())
     ]
-    already_formed = None if abort else _formed(observed, members)
+    already_formed = _formed(observed, members)
     creates_cluster = bool(members) and not observed.membership.configs
     findings = [init_rule(session, members)] if creates_cluster else []
     replaced = replaced_clusters(session, members) if creates_cluster else []
 
-    def outcome(leader: int | None) -> str:
-        voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
-        formation = f"Cluster {cluster} formed: {voters}"
-        return formation if leader is None else f"{formation}; node {leader} is the leader"
-
     def send() -> ActionReply:
-        if abort:
-            return session.engine.abort_init()
         reply = already_formed or session.engine.init(members, wait_s=wait_s(session))
-        return msgspec.structs.replace(reply, detail=outcome(reply.leader)) if reply.observed and reply.changed else reply
+        if reply.observed and reply.changed:
+            return msgspec.structs.replace(reply, detail=_formation_text(cluster, members, reply.leader))
+        return reply
 
-    what = (
-        f"abort the init of cluster {cluster}"
-        if abort
-        else f"initialise cluster {cluster} with {node_list(sorted(members))}"
-    )
+    what = f"initialise cluster {cluster} with {node_list(sorted(members))}"
     if replaced:
         what += " again, without its data"
-    action = Action(
+    return Action(
         name="init",
         what=what,
         node=observed.statuses[0].node_id,
-        requested=requests.Init(abort=True) if abort else requests.Init(sorted(members)),
+        requested=requests.Init(sorted(members)),
         tier=Tier.MODERATE if replaced else Tier.MILD,
         has_work=already_formed is None,
         cluster=cluster,
         send=send,
-        seen=lambda after: None if after.leader is None else outcome(after.leader.node_id),
+        seen=lambda after: _seen_formed(cluster, members, after),
         steps=steps,
         findings=[*findings, *replaced],
     )
-    perform(session, [action])
-    if not (abort or session.flags.dry_run):
-        _bind_context(session)
+
+
+def _abort_action(session: Session, observed: Observation) -> Action:
+    """Return the action that cancels an init that never completed."""
+    cluster = observed.cluster
+
+    def send() -> ActionReply:
+        return session.engine.abort_init()
+
+    return Action(
+        name="init",
+        what=f"abort the init of cluster {cluster}",
+        node=observed.statuses[0].node_id,
+        requested=requests.Init(abort=True),
+        tier=Tier.MILD,
+        has_work=True,
+        cluster=cluster,
+        send=send,
+        seen=lambda after: _seen_formed(cluster, {}, after),
+        steps=[],
+        findings=[],
+    )
+
+
+def _seen_formed(cluster: str, members: Mapping[int, Address], observed: Observation) -> str | None:
+    """Return the sentence that the cluster is formed, or None while it has no leader."""
+    if observed.leader is None:
+        return None
+    return _formation_text(cluster, members, observed.leader.node_id)
+
+
+def _formation_text(cluster: str, members: Mapping[int, Address], leader: int | None) -> str:
+    voters = f"{by_count(len(members), 'voter', 'voters')} {listed(sorted(members))}"
+    formation = f"Cluster {cluster} formed: {voters}"
+    return formation if leader is None else f"{formation}; node {leader} is the leader"
 
 
 def _bind_context(session: Session) -> None:

@@ -64,14 +64,11 @@ def restore_etcd(
     observed = _observe(session, needs_survivor=snapshot is None)
     listed = session.etcd.listed_members()
     numbering = _numbering(entry, listed)
-    members_seen = listed
-    if observed.went_back_from or not listed:
-        members_seen = _remembered(session) | listed
+    of_cluster = _members_of_cluster(session, observed, listed)
     manifest = own_manifest(manifest_of(session))
     pod = {} if manifest is None else manifest.options  # the options of etcd in this machine's static pod
-    known = _only_complete(members_seen or _numbered(numbering, _members_of_snapshot(session, snapshot, pod)))
-    # A member that is typed with its URLs has no id yet. It gets a negative one, which no real member has.
-    typed = _numbered(numbering, [_member(text, known, new_id=-at) for at, text in enumerate(named, start=1)])
+    known = _only_complete(of_cluster or _numbered(numbering, _members_of_snapshot(session, snapshot, pod)))
+    typed = _numbered(numbering, _typed_members(named, known))
     members = _members_to_restore(typed, known, pod)
     params = EtcdRestoreParams(
         file=snapshot,
@@ -82,7 +79,7 @@ def restore_etcd(
         bump=bump,
         timeout_s=session.timeout_s,
         before=_before_move(members, known),
-        own_urls=None if members_seen else _own_urls(session, typed.values(), pod),
+        own_urls=None if of_cluster else _own_urls(session, typed.values(), pod),
         quota_bytes=_quota(session, observed, pod),
     )
     session.seen = observed
@@ -102,13 +99,24 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
     if observed.statuses:
         return observed
     error = no_answer_error(observed)
-    # With this error, raftctl could not observe the restored cluster either.
+    # With wrong credentials or settings, raftctl could not observe the restored cluster either.
     if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:
         raise error
     if needs_survivor:
         error = CtlError(error.code, f"there is no survivor to restore from: {error.message}", hint=FROM_A_DATABASE)
         raise naming_unfinished(error, unfinished_runs(session.settings.context_name or "", ""))
     return observed
+
+
+def _members_of_cluster(session: Session, observed: Observation, listed: dict[int, Member]) -> dict[int, Member]:
+    """Return the members that the cluster has listed, or that the context remembers.
+
+    The remembered members are used if there is no list. They complete the list if the answering members have
+    lost data, because the context then still describes the cluster as it was before the loss.
+    """
+    if listed and not observed.went_back_from:
+        return listed
+    return _remembered(session) | listed
 
 
 def _numbering(entry: ContextEntry, listed: Mapping[int, Member]) -> Numbering:
@@ -208,8 +216,11 @@ def _remembered(session: Session) -> dict[int, Member]:
     known = recall(settings.context_name or "") if settings.endpoints_are_of_context else None
     if known is None:
         return {}
-    urls = {node: tuple(url for url, at in known.nodes.items() if at == node) for node in known.peers}
-    return {node: Member(node, settings.node(node).member or "", peers, urls[node]) for node, peers in known.peers.items()}
+    members: dict[int, Member] = {}
+    for node, peer_urls in known.peers.items():
+        client_urls = tuple(url for url, owner in known.nodes.items() if owner == node)
+        members[node] = Member(node, settings.node(node).member or "", peer_urls, client_urls)
+    return members
 
 
 def _members_of_snapshot(session: Session, snapshot: SnapshotFile | None, pod: Mapping[str, str]) -> Iterator[Member]:
@@ -239,6 +250,14 @@ def _numbered(numbering: Numbering, members: Iterable[Member]) -> dict[int, Memb
     by_id = {member.id: member for member in members}
     by_number = {number: by_id[member_id] for member_id, number in numbering.of(by_id.values()).items()}
     return {number: by_number[number] for number in sorted(by_number)}
+
+
+def _typed_members(named: Sequence[str], known: Mapping[int, Member]) -> list[Member]:
+    """Return the members that the values of --member name.
+
+    A member that is typed with its URLs has no id yet. It gets a negative one, which no real member has.
+    """
+    return [_member(text, known, new_id=-position) for position, text in enumerate(named, start=1)]
 
 
 def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:

@@ -3,7 +3,6 @@
 The data is in one JSON file in the state directory. If that file cannot be written, nothing is remembered,
 and a warning says so.
 
-
 `known-clusters.json` is one JSON object, with the key `NAME in FILE` for each context and its configuration file.
 A missing or unreadable file counts as empty.
 
@@ -131,10 +130,15 @@ def _has_endpoint_in(context: str, cluster: KnownCluster) -> bool:
     entry = read_config().contexts.get(context)
     if entry is None:
         return False
-    # Both lists have HOST or HOST:PORT, without a scheme and a path.
-    written = re.findall(r"(?:\w+://)?([^/\s,;]+)[^\s,;]*", " ".join(entry.endpoints).lower())
-    places = [url.lower().partition("://")[2].partition("/")[0] for url in cluster.nodes]
-    return any(place == one or place.startswith(f"{one}:") for place in places for one in written)
+    # An endpoint may lack its scheme or its port, and one string may hold several. Keep HOST or HOST:PORT of each.
+    endpoints = re.findall(r"(?:\w+://)?([^/\s,;]+)[^\s,;]*", " ".join(entry.endpoints).lower())
+    return any(_is_at(url, endpoint) for url in cluster.nodes for endpoint in endpoints)
+
+
+def _is_at(url: str, endpoint: str) -> bool:
+    """Return whether a URL is at `endpoint`, which is HOST:PORT, or HOST for any port, in lower case."""
+    host_and_port = url.lower().partition("://")[2].partition("/")[0]
+    return host_and_port == endpoint or host_and_port.startswith(f"{endpoint}:")
 
 
 def _read() -> dict[str, KnownCluster]:

@@ -131,7 +131,8 @@ class CertificateFolder:
         """
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.certificate(stem), self.key(stem), password=b"")
-        except OSError as error:  # the code that uses a damaged file reports it
+        except OSError as error:
+            # Only a missing key or another certificate's key counts. The code that uses a damaged file reports it.
             return self.key(stem).exists() and getattr(error, "reason", "") != "KEY_VALUES_MISMATCH"
         return True
 
@@ -287,7 +288,7 @@ class CertificateFolder:
         if wanted.is_node:
             names += [name for name in self._hosts(wanted, domain) if name != own]
         else:
-            names.append(self._credential(wanted, own))
+            names.append(self._name_with_id(wanted, own))
         try:
             return new_certificate(authority, names, serves=wanted.is_node, days=wanted.days or self._days(wanted))
         except UnusableError as error:
@@ -300,7 +301,8 @@ class CertificateFolder:
         """
         with suppress(CtlError):
             present = certificates_in(self.certificate(wanted.stem))[0]
-            if present.not_after not in {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}:
+            authority_expiries = {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}
+            if present.not_after not in authority_expiries:
                 return max(1, round((present.not_after - present.not_before) / 86400))
         return NODE_DAYS if wanted.is_node else CLIENT_DAYS
 
@@ -321,22 +323,31 @@ class CertificateFolder:
             again.with_options(new_id=True, role=wanted.role),
         )
 
-    def _credential(self, wanted: Wanted, own: str) -> str:
+    def _name_with_id(self, wanted: Wanted, own: str) -> str:
         """Return the second DNS name of a client's certificate, which is its owner's name `own` with an id.
 
-        A renewal keeps the id, so that the nodes need no new tokens file. A revoked id is never kept. If the
-        renewal gives a role, the id is kept only if the tokens file still lists it. Otherwise the role would
-        also admit the earlier certificate again.
+        A renewal keeps the id if it may, so that the nodes need no new tokens file.
         """
-        present = self.certificate(wanted.stem)
-        earlier = next(filter(has_id, certificates_in(present)[0].hosts), "") if present.exists() else ""
+        earlier = self._present_name_with_id(wanted.stem)
         keeps_id = self._may_keep_id(wanted, earlier) and not wanted.has_new_id and owner_of(earlier) == own
         name = earlier if keeps_id else with_new_id(own)
         if not is_domain(name):
             raise usage(f"the DNS name {own} is too long for a client certificate", "choose a shorter name")
         return name
 
+    def _present_name_with_id(self, stem: str) -> str:
+        """Return the DNS name with an id in a client's present certificate, or an empty string if there is none."""
+        present = self.certificate(stem)
+        if not present.exists():
+            return ""
+        return next(filter(has_id, certificates_in(present)[0].hosts), "")
+
     def _may_keep_id(self, wanted: Wanted, earlier: str) -> bool:
+        """Return whether a renewal may use the name `earlier` again. A revoked id is never kept.
+
+        A line in the tokens file admits every certificate with its id, including the earlier one. So a renewal
+        that gives a role keeps the id only if the file still lists it.
+        """
         if wanted.role:
             return any(line.host == earlier for line in self.tokens())
         return not self.is_revoked(wanted.stem)
@@ -390,17 +401,24 @@ class CertificateFolder:
 
     def is_revoked(self, stem: str) -> bool:
         """Return whether a certificate of this directory was revoked, and no line admits it."""
-        if not (self.certificate(stem).exists() and self.tokens_file.exists()) or self.lines_of(stem):
+        if not self.certificate(stem).exists() or not self.tokens_file.exists():
             return False
+        if self.lines_of(stem):
+            return False
+        # A revocation leaves a comment that ends with the name of the certificate (see `change_tokens`).
         endings = tuple(f" cert:{host}" for host in certificates_in(self.certificate(stem))[0].hosts)
         return any(text.startswith(REVOKED) and text.rstrip().endswith(endings) for text, _ in read_lines(self.tokens_file))
 
     def _admit(self, clients: Sequence[tuple[Wanted, Certificate]]) -> None:
         """Give each certificate one line with its id in the tokens file. Remove any line that has only the owner's name."""
-        if clients:
-            hosts = {host for _wanted, about in clients for host in about.hosts}
-            new = [TokenLine(one.role, one.stem.removeprefix("client-"), host=about.hosts[1]) for one, about in clients]
-            self.change_tokens(add=new, drop=[line for line in self.tokens() if line.host in hosts])
+        if not clients:
+            return
+        hosts = {host for _wanted, about in clients for host in about.hosts}
+        new: list[TokenLine] = []
+        for wanted, about in clients:
+            name_with_id = about.hosts[1]
+            new.append(TokenLine(wanted.role, wanted.stem.removeprefix("client-"), host=name_with_id))
+        self.change_tokens(add=new, drop=[line for line in self.tokens() if line.host in hosts])
 
     def change_tokens(
         self, *, add: Sequence[TokenLine] = (), drop: Sequence[TokenLine] = (), revoke: Sequence[TokenLine] = ()
@@ -456,7 +474,8 @@ class CertificateFolder:
 
     def write(self, files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "") -> None:
         """Write files, and their copies in the directories of machines."""
-        files = [*files, *(copy for file in files if file.path.parent == self.path for copy in self._copies(file))]
+        copies = [copy for file in files for copy in self._copies(file)]
+        files = [*files, *copies]
         if not replaces:
             check_absent([file.path for file in files], hint)
         if self._pending is not None:
@@ -465,8 +484,15 @@ class CertificateFolder:
             write(files, replaces=replaces, hint=hint, dry_run=self._dry_run)
 
     def _copies(self, file: NewFile) -> list[NewFile]:
+        """Return the copies that the directories of machines get of a file in the certificate directory.
+
+        Every machine gets `ca.crt` and the tokens file. A node's certificate goes only to its own machine.
+        """
+        if file.path.parent != self.path:
+            return []
         name = file.path.name
-        places = [place for stem, place in self.machines.items() if name in {f"{stem}.crt", "ca.crt", TOKENS_FILE}]
+        is_for_all = name in {"ca.crt", TOKENS_FILE}
+        places = [place for stem, place in self.machines.items() if is_for_all or name == f"{stem}.crt"]
         return [file._replace(path=place / name) for place in places]
 
     def _is_pending(self, path: Path) -> bool:

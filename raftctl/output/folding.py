@@ -42,22 +42,29 @@ def folded(text: str, width: int, indent: str | None = None) -> str:
 
 def folded_step(words: str, command: str, width: int, indent: str) -> str:
     """Return a step of advice: the words folded, and after them the command, which is never broken."""
-    lines = _folded(words.rstrip(), width, indent) if _width(words + command) > width else words
-    if lines == words or not command:
+    if _width(words + command) <= width:
+        return words + command
+    lines = _folded(words.rstrip(), width, indent)
+    is_unchanged = lines == words  # no line was broken, and no space separates the words from the command
+    if is_unchanged or not command:
         return lines + command
     last_line = lines.rpartition("\n")[2]
     if not words.strip() or _width(f"{last_line} {command}") <= width:
         trailing_spaces = words.removeprefix(words.rstrip())
         return lines + trailing_spaces + command
-    return f"{lines}\n{indent[: max(0, width - len(command))]}{command}"
+    return f"{lines}\n{_indent_that_fits(indent, len(command), width)}{command}"
+
+
+def _indent_that_fits(indent: str, piece_width: int, width: int) -> str:
+    """Return as much of `indent` as leaves room on the line for a piece that cannot be broken."""
+    return indent[: max(0, width - piece_width)]
 
 
 def _folded(line: str, width: int, indent: str | None) -> str:
     if _width(line) <= width:
         return line
     if indent is None:
-        head = re.match(_HEAD, re.sub(_COLOUR, "", line))
-        indent = " " * (head.end() if head else len(line) - len(line.lstrip()) + 2)
+        indent = _default_indent(line)
     lines: list[str] = []
     for piece in pieces(_with_tilde(line, width)):
         if not lines:
@@ -66,8 +73,17 @@ def _folded(line: str, width: int, indent: str | None) -> str:
             lines[-1] += piece
         else:
             word = piece.lstrip()
-            lines.append(indent[: max(0, width - _width(word))] + word)
+            lines.append(_indent_that_fits(indent, _width(word), width) + word)
     return "\n".join(lines)
+
+
+def _default_indent(line: str) -> str:
+    """Return the indent that aligns with the end of a line's number or label, or else its own indent and two more."""
+    head = re.match(_HEAD, re.sub(_COLOUR, "", line))
+    if head:
+        return " " * head.end()
+    own_indent = len(line) - len(line.lstrip())
+    return " " * (own_indent + 2)
 
 
 def _with_tilde(line: str, width: int) -> str:

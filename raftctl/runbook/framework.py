@@ -462,7 +462,12 @@ class Run:
             self.output.note(self.output.tone(title, Tone.STRONG))
 
     def remember(self, outcome: str = "unfinished") -> None:
-        """Record the run in the cluster, if it has taken over another run or is an attempt at a repair."""
+        """Record the run in the cluster, if it has taken over another run or counts as a repair (see `past_runs.py`).
+
+        A repair counts once it has begun to change something. Without a change, it counts only if it ends as
+        `done` or `digest_mismatch`. Only the holder of the lock may write the record, so a run that takes no lock
+        is never recorded. An unfinished run is recorded only while it holds the lock and has not stopped writes.
+        """
         runbook = self.runbook
         state = self.state
         counts_as_repair = state.is_attempt or (state.repairs and outcome in {"done", "digest_mismatch"})
@@ -539,14 +544,14 @@ class Run:
         observed = self._observe_progress(())
         settling = Settling(self.session, observed)
         findings = self.overridden(rules(self, observed))
-        is_first_retry = True
-        while refusal(findings, "") is not None:
-            if not is_first_retry:  # the first retry follows at once, as a node may only have been slow
-                if not settling.again(observed):
-                    break
-                if self._lock.is_taken:
-                    self._lock.keep()
-            is_first_retry = False
+        if refusal(findings, "") is None:
+            return findings
+        # The first retry follows at once, as a node may only have been slow.
+        observed = self._observe_progress(ALL_NODES)
+        findings = self.overridden(rules(self, observed))
+        while refusal(findings, "") is not None and settling.again(observed):
+            if self._lock.is_taken:
+                self._lock.keep()
             observed = self._observe_progress(ALL_NODES)
             findings = self.overridden(rules(self, observed))
         return findings
@@ -569,7 +574,8 @@ class Run:
 
     def overridden(self, findings: Sequence[Finding]) -> list[Finding]:
         """Return the findings with the run's `--override` applied. The option may name rules of other steps."""
-        return with_overrides(findings, [one.rule for one in findings if one.overridable and one.rule in self.overrides])
+        applicable = [one.rule for one in findings if one.overridable and one.rule in self.overrides]
+        return with_overrides(findings, applicable)
 
     def guard(self) -> None:
         """Check the rules of the present step or undo. Call it before each dangerous action.
@@ -738,11 +744,11 @@ class Run:
 
     def _gone(self, steps: Sequence[Step]) -> dict[str, str]:
         """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
-        asks = {step.name: step.why_gone for step in steps if step.why_gone is not None}
-        if not asks:
+        checks = {step.name: step.why_gone for step in steps if step.why_gone is not None}
+        if not checks:
             return {}
         observed = self.client.observe()
-        return {name: why for name, ask in asks.items() if (why := ask(observed))}
+        return {name: why for name, why_gone in checks.items() if (why := why_gone(observed))}
 
     def _undone(self, what: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
         """End a run whose rollback is complete. `undone` has the titles of its steps, and `gone` says why it skipped others."""
@@ -751,9 +757,9 @@ class Run:
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
         # The exit code of a refusal promises that nothing was changed, so it cannot be used after a change.
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
-        if not undone and not gone and error.code != "aborted" and not is_late_refusal:
-            return self.ended(error)
-        return self.ended(restated(error, "undone", f"{what}: {error.message}; {text}"))
+        if undone or gone or error.code == "aborted" or is_late_refusal:
+            return self.ended(restated(error, "undone", f"{what}: {error.message}; {text}"))
+        return self.ended(error)  # there is no rollback to report, so the failure keeps its own code
 
     def _rollback_text(self, undone: Sequence[str], gone: Sequence[str]) -> str:
         untouched = "".join(f"; {why}, so it was not touched" for why in gone)
@@ -767,7 +773,9 @@ class Run:
         """Return the end of a message that names the members which are down. A wrong command may have stopped any node."""
         with suppress(CtlError):
             observed = self.client.observe(full_timeout_for=ALL_NODES)
-            if down := [node for node in observed.down if (status := observed.status(node)) is None or status.stopped]:
+            statuses = {node: observed.status(node) for node in observed.down}
+            down = [node for node, status in statuses.items() if status is None or status.stopped]
+            if down:
                 return f"; but {node_list(down, 'is', 'are')} down or unreachable"
         return ""
 
@@ -795,13 +803,13 @@ class Run:
 
         `way_back` says whether the run can still be undone. `when` is a condition that precedes the commands.
         """
-        to = f"{when}, to" if when else "to"
+        opening = f"{when}, to" if when else "to"
         resume = Command("runs resume", self.run_id)
         abort = Command("runs abort", self.run_id)
         if self.progress.undoing:
-            return Advice(f"{to} finish the rollback", resume)
+            return Advice(f"{opening} finish the rollback", resume)
         left = [step.title for step in self.runbook.steps() if step.name not in self.progress.done]
-        forward = Advice(f"{to} continue with '{left[0]}'" if left else f"{to} write the receipt", resume)
+        forward = Advice(f"{opening} continue with '{left[0]}'" if left else f"{opening} write the receipt", resume)
         return Advice(forward, "to roll the run back", abort) if way_back else forward
 
     def needs_attention(self, error: CtlError, *, way_back: bool = True) -> CtlError:

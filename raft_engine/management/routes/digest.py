@@ -1,6 +1,7 @@
 """Routes that prove something about a cluster's data: the barrier, and digests of the state
 machine.
 
+A *mark* is a barrier entry at which every node takes a digest, so that the nodes can be compared (`kv/digests.py`).
 If a node has dropped a digest before raftctl asks for it, raftctl repeats the comparison at a new entry.
 """
 
@@ -64,11 +65,13 @@ async def digest(call: Call) -> Reply:
     context = call.context
     store = context.node.store
     deadline = asyncio.get_running_loop().time() + call.wait_s
-    if "at" not in call.query:
-        asked = await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
+    is_of_current_state = "at" not in call.query
+    if is_of_current_state:
+        state_digest = await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
     else:
         index = LogIndex(parse_count(call.query["at"], "at", 1, _INDEX_MAX))
-        # Request the digest before the entry is applied, so that no newer mark is computed first.
+        # The store computes requested digests first. Request this one before its entry is applied, so that the
+        # digest of a newer mark does not get ahead of it.
         store.digest_at(index)
         if not await context.wait_until(lambda _: store.last_applied.index >= index, call.wait_s):
             detail = f"this node has applied the log up to entry {store.last_applied.index}, not yet {index}"
@@ -77,20 +80,23 @@ async def digest(call: Call) -> Reply:
         if marked is None:
             why = "that entry requested no digest, a snapshot replaced the entry, or newer digests replaced this one"
             raise _no_digest(index, why)
-        asked = marked
+        state_digest = marked
     # Do not await the digest itself: other requests share it, and a cancelled request would cancel
     # it.
-    value = asyncio.wrap_future(asked.value)
+    value = asyncio.wrap_future(state_digest.value)
     await asyncio.wait((value,), timeout=max(0.0, deadline - asyncio.get_running_loop().time()))
     if not value.done():
         raise ProblemError(RefusalCode.TIMED_OUT.value, "the digest is still being computed", hint="repeat the request")
     if value.cancelled():
         why = "newer requests replaced this digest before it was computed, or the engine was stopped"
-        raise _no_digest(asked.log_id.index, why)
-    if "at" not in call.query:
-        # A mark makes the scrub compare the nodes. An idle cluster gets no mark, so let this digest count as one.
-        store.report_as_mark(asked)
-    reply = schema.DigestReply(asked.log_id.index, value.result(), program=context.node.program, parts=asked.parts or UNSET)
+        raise _no_digest(state_digest.log_id.index, why)
+    if is_of_current_state:
+        # The scrub compares the digests of the nodes at each mark. An idle cluster gets no mark, so let this
+        # digest count as one.
+        store.report_as_mark(state_digest)
+    reply = schema.DigestReply(
+        state_digest.log_id.index, value.result(), program=context.node.program, parts=state_digest.parts or UNSET
+    )
     return json_reply(reply)
 
 

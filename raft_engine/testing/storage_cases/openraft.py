@@ -1,4 +1,6 @@
 """The cases of openraft's own suite, with the corresponding cases here.
+
+`OPENRAFT_CASES` maps the name of each case to the check that tests the same, or to the reason why there is none.
 Source: openraft `testing/log/suite.rs` (45 cases).
 """
 
@@ -57,5 +59,3 @@ OPENRAFT_CASES: dict[str, Callable[..., None] | str] = {
     "apply_multiple": state_machines.check_results_come_in_the_order_of_the_entries,
     "transfer_snapshot": snapshots.check_a_snapshot_goes_from_one_store_to_another,
 }
-"""For each case of openraft's suite, the case here that tests the same, or the reason why there is
-none."""

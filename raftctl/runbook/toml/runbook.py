@@ -2,6 +2,8 @@
 
 The nodes of each step are fixed when the plan is made. The journal contains the file, so a run can
 be resumed on any machine, even if the file has changed.
+
+In the code, an *entry* is a step as the file has it. It becomes one `Step` of the run for each of its nodes.
 Source: docs/runbooks.md.
 """
 
@@ -85,11 +87,15 @@ class FileRunbook(Runbook):
         self.params: FileParams = params
         self._file: RunbookFile = parse(params.text, params.where)
         self.command = Command("runbook run", params.where, set=[Placeholder(f"{name}=VALUE") for name in params.values])
-        verbs = {step.do for step in self._file.steps if step.do != "restart" or self._may_use_http(step)}
-        self.role = "admin" if verbs & {"purge-log", "drain", "undrain", "restart"} else "operate"
+        self.role = "admin" if any(self._needs_admin(entry) for entry in self._file.steps) else "operate"
 
-    def _may_use_http(self, step: StepEntry) -> bool:
-        return step.driver == "http" or (not step.driver and "http" in self.params.drivers.values())
+    def _needs_admin(self, entry: StepEntry) -> bool:
+        """Return whether an entry needs the role `admin`. A restart does so only if it may use the driver `http`."""
+        if entry.do != "restart":
+            return entry.do in {"purge-log", "drain", "undrain"}
+        if entry.driver:
+            return entry.driver == "http"
+        return "http" in self.params.drivers.values()
 
     @property
     def title(self) -> str:
@@ -108,14 +114,14 @@ class FileRunbook(Runbook):
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         values = self._values(observed.cluster)
         nodes = [
-            nodes_of(step, values, observed, place_of(self.params.text, self.params.where, number))
-            for number, step in enumerate(self._file.steps, start=1)
+            nodes_of(entry, values, observed, place_of(self.params.text, self.params.where, number))
+            for number, entry in enumerate(self._file.steps, start=1)
         ]
-        steps = list(zip(self._file.steps, nodes, strict=True))
+        entries = list(zip(self._file.steps, nodes, strict=True))
         restarted = []
-        for number, (step, on) in enumerate(steps, start=1):
-            self._check(session, observed, step, on, partial(place_of, self.params.text, self.params.where, number))
-            if step.do == "restart":
+        for number, (entry, on) in enumerate(entries, start=1):
+            self._check(session, observed, entry, on, partial(place_of, self.params.text, self.params.where, number))
+            if entry.do == "restart":
                 restarted += on
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
@@ -125,9 +131,9 @@ class FileRunbook(Runbook):
                 all_healthy(observed, overridable=True),
                 no_lock(observed, NO_NODE, lock_holder),
             ],
-            steps=[self._sentence(step, on, values) for step, on in steps],
+            steps=[self._sentence(entry, on, values) for entry, on in entries],
             notes=ended_drains(observed, restarted),
-            tier=Tier.MILD if all(step.do in _MILD for step in self._file.steps) else Tier.MODERATE,
+            tier=Tier.MILD if all(entry.do in _MILD for entry in self._file.steps) else Tier.MODERATE,
             state=FileState(
                 cluster=observed.cluster,
                 file={"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
@@ -138,7 +144,7 @@ class FileRunbook(Runbook):
         )
 
     def _check(
-        self, session: Session, observed: Observation, step: StepEntry, nodes: Sequence[int], place: Callable[[str], str]
+        self, session: Session, observed: Observation, entry: StepEntry, nodes: Sequence[int], place: Callable[[str], str]
     ) -> None:
         """Check a step with the actual values, so that it does not fail after earlier steps have changed nodes.
 
@@ -146,52 +152,52 @@ class FileRunbook(Runbook):
             CtlError: `config` if the step is invalid. The message names the file and the line.
         """
         values = {**self._values(observed.cluster), "node": nodes[0] if nodes else ""}
-        if step.upto is not None:
-            entry_of(step, values, place("upto"))
-        for key, template in (("run", step.run), ("undo", step.undo)):
+        if entry.upto is not None:
+            entry_of(entry, values, place("upto"))
+        for key, template in (("run", entry.run), ("undo", entry.undo)):
             if template:
                 where = f"{place(key)}: {key}"
                 if "{cluster}" in template:
                     check_harmless(observed.cluster, "the cluster's name", where)
                 check_program(_words(template, values, where)[0], where)
         learners = sorted({*nodes} & {*observed.membership.learners})
-        if learners and step.do in {"elect", "transfer-leader"}:
+        if learners and entry.do in {"elect", "transfer-leader"}:
             raise CtlError("config", f"{place('nodes')}: node {learners[0]} is a learner, and cannot lead")
-        if step.do == "restart":
+        if entry.do == "restart":
             for node in nodes:
                 try:
-                    check_driver(session, node, self._driver(step, node))
+                    check_driver(session, node, self._driver(entry, node))
                 except CtlError as error:
                     raise CtlError("config", f"{place('driver')}: {error.message}", hint=error.hint) from error
 
-    def _driver(self, step: StepEntry, node: int) -> str:
-        if step.driver:
-            return step.driver.format_map({**self.params.values, "node": node})
+    def _driver(self, entry: StepEntry, node: int) -> str:
+        if entry.driver:
+            return entry.driver.format_map({**self.params.values, "node": node})
         return self.params.drivers.get(node, "http")
 
     def _values(self, cluster: str) -> dict[str, object]:
         """Return the values of the placeholders. `{node}` is kept as it is, because it differs for each node of a step."""
         return {"cluster": cluster, "node": "{node}", **self.params.values}
 
-    def _sentence(self, step: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
-        label = f"{step.name}: " if step.name else ""
+    def _sentence(self, entry: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
+        label = f"{entry.name}: " if entry.name else ""
         if nodes:
             on = f" on {node_list(nodes)}"
-        elif step.nodes is not None:
+        elif entry.nodes is not None:
             on = " on no node"
         else:
             on = ""
-        match step.do:
+        match entry.do:
             case "command":
-                back = "" if step.undo else " (cannot be rolled back)"
-                return f"{label}run {(step.run or '').format_map(values)}{on}{back}"
+                back = "" if entry.undo else " (cannot be rolled back)"
+                return f"{label}run {(entry.run or '').format_map(values)}{on}{back}"
             case "manual":
-                return f"{label}ask a person: {(step.say or '').format_map(values)}{on}, and wait until {_goal(step)}"
+                return f"{label}ask a person: {(entry.say or '').format_map(values)}{on}, and wait until {_goal(entry)}"
             case "wait":
-                return f"{label}wait until {_goal(step)}"
+                return f"{label}wait until {_goal(entry)}"
             case _:
-                upto = f" up to {str(step.upto).format_map(values)}" if step.upto is not None else ""
-                return f"{label}{step.do}{upto}{on}"
+                upto = f" up to {str(entry.upto).format_map(values)}" if entry.upto is not None else ""
+                return f"{label}{entry.do}{upto}{on}"
 
     def steps(self) -> Sequence[Step]:
         """Return one step for each node of each entry in the file, or one step for an entry without nodes."""
@@ -249,7 +255,9 @@ class FileRunbook(Runbook):
 
     def commands(self, cluster: str) -> list[str]:
         values = self._values(cluster)
-        return [template.format_map(values) for step in self._file.steps for template in (step.run, step.undo) if template]
+        return [
+            template.format_map(values) for entry in self._file.steps for template in (entry.run, entry.undo) if template
+        ]
 
     # -- doing -------------------------------------------------------------------------------------
 
@@ -375,7 +383,7 @@ def _words(template: str, values: Mapping[str, object], where: str) -> list[str]
     return fill_parameters(shlex.split(template), values, where)
 
 
-def _goal(step: StepEntry) -> str:
+def _goal(entry: StepEntry) -> str:
     """Return the `until` of a step as a clause."""
     of_cluster = {"leader": "there is a leader", "healthy": "the cluster is healthy"}
-    return of_cluster.get(step.until or "", f"the node is {step.until}")
+    return of_cluster.get(entry.until or "", f"the node is {entry.until}")
