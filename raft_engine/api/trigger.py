@@ -147,9 +147,11 @@ class Trigger:
         )
         if not isinstance(log, SegmentLog):
             return outcome
+        # Space is freed in two ways. `free_space` deletes the files that were kept for reuse, and the purge
+        # itself removes the other segments, which the log counts in `removed_bytes`.
         left_s = min(deadline - time.monotonic(), WAIT_S)
-        freed = await in_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
-        freed += log.removed_bytes - removed_before
+        spare_bytes = await in_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
+        freed = spare_bytes + log.removed_bytes - removed_before
         if not outcome.observed:
             return outcome
         return replace(outcome, changed=outcome.changed or freed > 0, effective=outcome.effective | {"freed_bytes": freed})

@@ -1,5 +1,8 @@
 """Purge log entries that a snapshot covers.
 
+A purge is requested by an operator, or follows a snapshot according to the settings (the *policy*).
+A *target* is a member to which the leader replicates.
+
 Rules:
 1. Entries beyond the snapshot are never purged: an operator's request is clamped to the snapshot,
    and the reply says so.
@@ -53,9 +56,11 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     """
     covered = state.snapshot.last_log_id.index
     bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
+    # Each `end` is the last entry to purge. The targets may lower the end by count, but not the end by bytes.
     end_by_bytes = state.log.sizes.end_of_surplus(covered, bytes_max)
     end_by_count = covered - state.config.max_in_snapshot_log_to_keep
-    end = max(_unneeded_upto(state, end_by_count, now), end_by_bytes)
+    end_for_targets = _unneeded_upto(state, end_by_count, now)
+    end = max(end_for_targets, end_by_bytes)
     state.keeps_entries_for_targets = end < end_by_count
     if end >= state.purge_upto.index + state.config.purge_batch_size:
         _schedule(state, end)

@@ -45,7 +45,7 @@ class SortedKeys:
         if len(bucket) > BUCKET_KEYS_MAX:
             self._buckets[i : i + 1] = [bucket[:_FILL], bucket[_FILL:]]
             self._uppers.insert(i, bucket[_FILL - 1])
-            self._is_shared.insert(i, False)
+            self._is_shared.insert(i, False)  # `_own` has cleared the flag of the other half
 
     def remove(self, key: bytes) -> None:
         """Remove an existing key."""

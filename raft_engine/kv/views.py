@@ -1,13 +1,14 @@
 """Views of a store at one moment, while the store continues to change.
 
-A view of a store in memory takes the sorted keys of that moment and registers an overlay, an empty
-dict. Before the store changes or deletes a key for the first time, it puts the old item into the
-overlay of every view. A reader in another thread reads the dict first, and then lets the overlay
-take precedence. This is correct without a lock. If the reader saw the dict before the change, it
-has the old item, and the overlay can only hold that same item. If it saw the dict after the change,
-the overlay was filled before, and the reader checks the overlay afterwards. This relies on the
-atomicity of single dict operations. A view uses memory for later changes until it is closed or
-garbage-collected.
+A store in memory keeps its items in a dict. A view takes the sorted keys of its moment and registers an
+*overlay*, which starts empty. Before the store changes or deletes a key for the first time, it puts the
+old item into the overlay of every view. A reader in another thread reads the store's dict first, and then
+lets the overlay take precedence.
+
+This is correct without a lock. If the reader saw the dict before the change, it has the old item, and
+the overlay can only hold that same item. If it saw the dict after the change, the overlay was filled
+before, and the reader checks the overlay afterwards. This relies on the atomicity of single dict
+operations. A view uses memory for later changes until it is closed or garbage-collected.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Encodes the state of a `Replicated` object, for snapshots and digests.
 
-Versions 3 and 4 of a snapshot are exact. Version 2 sorts dicts and takes all types from the
-annotations. As long as a member may need version 2, a snapshot holds both forms, and digests are
-computed from the form of version 2.
+From version 3 on, a snapshot is *exact*: it keeps all types and the order of dicts. Version 2 sorts dicts
+and takes all types from the annotations. As long as a member may need version 2, a snapshot holds both
+forms, and digests are computed from the form of version 2. `State.is_exact` says that the state has
+reached version 3, and `State.is_recorded` says that it has reached version 4.
 
 The sessions are the msgpack `[[session, floor, {number: result}], …]`, with the least recently used
 session first. A stored result is the encoded return value, the name of the exception that was raised,
@@ -95,6 +96,7 @@ def snapshot(state: State) -> Iterator[bytes]:
     """
     writer = _writer(state)
     values = {**_own(state, state.sessions.to_bytes()), **state.values()}
+    # The attributes that only other versions of the class have are passed on unchanged.
     foreign = {name: value for name, (_, value) in state.foreign.items() if name not in values}
     write_values(state, writer, values | foreign, with_types=True)
     chunks = [MARK + bytes([max(state.version, EXACT)]), *writer.finish()]
@@ -109,16 +111,22 @@ def _read_back(state: State, writer: Writer, chunks: list[bytes]) -> Iterator[by
     with _without_collections():
         reader = Reader(writer.names, only_check=writer, is_old=writer.names is not state.names)
         for _ in reader.read(writer.frames):
+            # `reader.foreign` lists the values that this program cannot rebuild. Such values are expected
+            # only if the state holds attributes of another version of the class.
             if reader.foreign and not state.foreign:
-                raise ValueError(reader.foreign[0][1])
+                _value, problem = reader.foreign[0]
+                raise ValueError(problem)
     yield from chunks
 
 
 @_without_collections()
 def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
-    """Return the bytes that members compare. Reading them puts the digest of each attribute into `parts`."""
+    """Return the bytes that members compare.
+
+    From version 4 on, reading them puts the digest of each attribute into `parts`.
+    """
     if not state.is_exact:
-        with contextlib.suppress(*NOT_VERSION_2):
+        with contextlib.suppress(*NOT_VERSION_2):  # a state that version 2 cannot hold is encoded in version 3
             return iter([*encode_in_slices(_version_2(state))])
     sessions = state.sessions.to_bytes()
     if not state.is_recorded:
@@ -126,11 +134,14 @@ def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
         writer = _writer(state)
         write_values(state, writer, {**_own(state, sessions), **state.declared()}, with_types=False)
         return iter(writer.finish())
-    # The results are left out, as they depend on the version of the class that computed them.
-    rows = msgspec.msgpack.decode(sessions)
-    sessions = msgspec.msgpack.encode([(session, floor, list(results.keys())) for session, floor, results in rows])
-    values = _own(state, sessions) | state.declared()
+    values = _own(state, _without_results(sessions)) | state.declared()
     return digest_lines({name: Frozen(value) for name, value in values.items()}, parts)
+
+
+def _without_results(sessions: bytes) -> bytes:
+    """Return the encoded sessions without their results, which depend on the version of the class that computed them."""
+    rows = msgspec.msgpack.decode(sessions)
+    return msgspec.msgpack.encode([(session, floor, list(results.keys())) for session, floor, results in rows])
 
 
 def _own(state: State, sessions: bytes) -> dict[str, Any]:
@@ -143,6 +154,7 @@ def _own(state: State, sessions: bytes) -> dict[str, Any]:
 
 
 def write_values(state: State, writer: Writer, values: dict[str, Any], *, with_types: bool) -> None:
+    """Write the name, the annotation and the value of each item. Without `with_types`, the annotation is empty."""
     for name, value in values.items():
         if name in state.types:
             described = attributes.describe(state.types[name])
@@ -157,10 +169,14 @@ def write_values(state: State, writer: Writer, values: dict[str, Any], *, with_t
 
 
 def _version_2(state: State) -> dict[str, Any]:
-    """Return the state as the map of version 2, in which the reports share `versions` with the application."""
+    """Return the state as the map of version 2.
+
+    That map stores the members' versions under the key `versions`. If the application has a dict of that
+    name, the two are merged.
+    """
     plain = state.declared()
-    own = plain.get("versions")
-    plain["versions"] = {**own, **state.versions} if isinstance(own, dict) else state.versions
+    of_application = plain.get("versions")
+    plain["versions"] = {**of_application, **state.versions} if isinstance(of_application, dict) else state.versions
     if len(state.sessions):
         plain[SESSIONS] = state.sessions.to_bytes()
     return plain

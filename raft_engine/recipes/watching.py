@@ -73,7 +73,7 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         SharedLock.inspect: Shared._lock_info,
     }
     if isinstance(read, functools.partial) and read.args and isinstance(query := read.args[0], Query):
-        # `app.some_query` is `partial(app.raft_send, query)`.
+        # `app.some_query` is `partial(app.raft_send, query)`. Any further arguments in it were bound by the caller.
         app = cast("Any", read.func).__self__
         arguments = query.arguments(app, read.args[1:] + args, read.keywords | kwargs)
         request = Request(app.raft_codec, query, arguments, WATCHED)
@@ -81,7 +81,7 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         # This is a bound method of a shared item, such as `counter.value`.
         app = read.__self__._shared
         arguments = inspect.signature(read).bind(*args, **kwargs).arguments
-        default = arguments.pop("default", None)
+        default = arguments.pop("default", None)  # `SharedDict.get` applies its default in the caller, not in the query
         request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments}, WATCHED)
         if query is Shared._dict_get:
             request.then = lambda found: found[0] if found else default
@@ -159,6 +159,7 @@ class Changes(Generic[R]):
             self._signal = None
 
     async def _retried_reply(self, signal: Signal) -> Reply | None:
+        """Like `_reply`, but repeat the request for `OUTAGE_S` while there is no leader or the member is overloaded."""
         style = self._client.style
         until = style.now() + OUTAGE_S
         while not self._is_closed:
@@ -177,14 +178,14 @@ class Changes(Generic[R]):
         A long poll runs in the background, because `close` could not interrupt a blocking request.
         """
         style = self._client.style
-        unless = self._fingerprint
-        if unless is None:
+        known = self._fingerprint
+        if known is None:  # the first request returns the current value without waiting
             return cast("Reply", await style.result(self._client.watch(self._request, None, 0)))
         reply: Future[Reply] = Future()
 
         async def poll() -> None:
             try:
-                reply.set_result(await style.result(self._client.watch(self._request, unless, POLL_S)))
+                reply.set_result(await style.result(self._client.watch(self._request, known, POLL_S)))
             except BaseException as error:  # noqa: BLE001 (raised in the caller)
                 reply.set_exception(error)
             signal.set()
@@ -217,11 +218,14 @@ def _content_of(value: Any, *, has_order: bool) -> Hashable:
     cls: type = type(value)
     if cls in SCALARS:
         return rank(value)
-    content = functools.partial(_content_of, has_order=has_order)
+    copy_of = functools.partial(_content_of, has_order=has_order)
     if cls is dict:
-        items = map(content, value.items())
+        items = map(copy_of, value.items())
         return (cls, *items) if has_order else frozenset(items)
     kind = kind_of(cls)
     if kind is None:
         return repr(value)
-    return cls, frozenset(map(content, fields_of(value).items())), *map(content, kind.parts(value))
+    # A value may have both attributes and contents, as an instance of a subclass of `list` does.
+    attributes = frozenset(map(copy_of, fields_of(value).items()))
+    contents = map(copy_of, kind.parts(value))
+    return (cls, attributes, *contents)

@@ -24,7 +24,9 @@ class DemandMeter:
         self._counters = counters
         self._interval_ms = interval_ms
         self._served = 0
-        self._appended_batches = 0
+        """The number of applied entries and batches of reads, at the previous tick."""
+        self._batches_at_last_tick = 0
+        """The number of batches that were appended to the log."""
         self._ticked_at: Millis | None = None
 
     def tick(self, now: Millis) -> None:
@@ -33,10 +35,12 @@ class DemandMeter:
         passed_ms = self._interval_ms if self._ticked_at is None else now - self._ticked_at
         served = counters.applied_entries + self.reads
         interval_s = self._interval_ms / 1000
-        if self.synced_batches < self._appended_batches:  # a sync has lasted since the previous tick
+        if self.synced_batches < self._batches_at_last_tick:
+            # A batch from before the previous tick is still not synced, so its clients have waited all the time.
             DEMAND.report(delay_s=passed_ms / 1000, next_in_s=interval_s)
-        elif served != self._served:  # the delay is how late this tick is
+        elif served != self._served:
+            # Clients were served. A busy event loop has delayed them as much as it has delayed this tick.
             DEMAND.report(delay_s=(passed_ms - self._interval_ms) / 1000, next_in_s=interval_s)
         self._served = served
-        self._appended_batches = counters.append_batches
+        self._batches_at_last_tick = counters.append_batches
         self._ticked_at = now

@@ -1,5 +1,7 @@
 """The CRC-32 of two byte strings in a row, from their own CRCs, without reading them again.
 
+A CRC is a polynomial modulo `_POLYNOMIAL`. The CRC of both strings is that of the first, multiplied by x
+once for each bit of the second string, plus the CRC of the second. Addition is XOR.
 Source: `crc32_combine` of zlib, which the module `zlib` of Python 3.11 lacks.
 """
 
@@ -13,13 +15,14 @@ _SHORT_BYTES: Final = 32 * 1024
 """Data shorter than this is read again, which is quicker than combining the CRCs."""
 _POLYNOMIAL: Final = 0xEDB88320
 _ONE: Final = 0x80000000
-"""Polynomials are reflected: the highest bit is x to the power of 0."""
+"""The polynomial 1. Polynomials are reflected: the highest bit is x to the power of 0."""
 
 
 def continued_crc(first: int, data: bytes, second: int) -> int:
     """Return `zlib.crc32(data, first)`; `second` is `zlib.crc32(data)`."""
     if len(data) < _SHORT_BYTES:
         return zlib.crc32(data, first)
+    # Each base-256 digit of the length is applied separately, so that the cache of `_shift` stays small.
     for place, digit in enumerate(len(data).to_bytes(4, "little")):
         if digit:
             first = _product(first, _shift(digit * 256**place))
@@ -36,6 +39,7 @@ def _shift(size: int) -> int:
 
 
 def _product(left: int, right: int) -> int:
+    """Return the product of two polynomials modulo `_POLYNOMIAL`."""
     product = 0
     while left:
         if left & _ONE:

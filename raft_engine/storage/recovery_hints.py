@@ -62,16 +62,18 @@ def name_node(error: BaseException, node_id: int) -> None:
 def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:
     """Adapt the hint of a failed start to a node whose process keeps running without its engine.
 
-    The explanation at the hint's beginning is kept, and its commands are replaced, because the process
-    need not be started. Return None if the hint advises something other than a rebuild.
+    A hint that is empty or advises `rejoin-node` keeps the explanation at its beginning. Its commands are
+    replaced, because the process need not be started. The exception is `NEW_INCARNATION_HINT`, which keeps
+    all its steps. Return None if the hint advises something other than a rebuild.
     """
     steps = steps_of(hint)
     if hint == NEW_INCARNATION_HINT:
         return for_node(hint, node_id)
     if steps and all(step.command != _REJOIN for step in steps):
         return None
+    explanation = takewhile(lambda step: not step.command, steps)
     return Hint(
-        *takewhile(lambda step: not step.command, steps),
+        *explanation,
         run("rebuild this node from the others", "raftctl rejoin-node", node_id),
         run_here("if the cluster has fewer than three voters, follow the steps of", "raft-engine inspect", directory),
         run("if you have repaired its files", "raftctl member start", node_id),

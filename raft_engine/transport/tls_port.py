@@ -45,8 +45,9 @@ class PortTls(msgspec.Struct, frozen=True):
 def speaks_tls(first: bytes) -> bool | None:
     """Return whether a client with these first bytes uses TLS, or None if more bytes are needed.
 
-    A handshake between nodes begins with its length. Read as a length, the first three bytes of a
-    TLS record exceed any such handshake.
+    TLS begins with `16 03` and a third byte that is not 0. A node without TLS begins with the length
+    of its first message, in little-endian order, and that may begin with `16 03` too. But its third
+    byte is then 0, because the message has at most 64 KiB (`HELLO_BYTES_MAX`).
     """
     if not _HANDSHAKE_RECORD.startswith(first[:2]):
         return False
@@ -112,7 +113,7 @@ class TlsPort:
             self._all_gone.set()
 
     def _end(self, arrival: _Arrival) -> None:
-        """Pass this client's turns on to the other clients."""
+        """Take this client out of the handshake scheduler, so that a waiting client may begin at once."""
         self._turns.end(arrival, arrival.network)
         if self._later is not None:
             self._take_turns()
@@ -168,6 +169,7 @@ class _Arrival(asyncio.Protocol):
         self._port = port
         self._tls = tls
         self._first = b""
+        """The bytes that arrived before the TLS layer or the protocol took over."""
         self._is_refused = False
         self._layer: TlsLayer | None = None
         """The TLS layer. It is created at the first step, because it takes much more memory than a
@@ -262,7 +264,11 @@ class _Arrival(asyncio.Protocol):
         return layer
 
     def _open(self) -> asyncio.Protocol:
-        """Return the protocol. The time that the client has used counts for its handshake, too."""
+        """Return the protocol that serves this connection from here on.
+
+        The protocol may have a time limit for the client's first message. Its start is backdated by the
+        time that the client has already kept the port waiting, so that this time counts against the limit.
+        """
         self._timer.cancel()
         used_s = self._port.opening_s - self._left_s
         return self._port.open(self, begun=asyncio.get_running_loop().time() - used_s)

@@ -3,6 +3,12 @@
 A backup of a running node holds only committed writes. A backup that `raft-engine backup` made from a
 disk holds the whole log, whose last entries may never have been committed. Revisions are log indexes,
 and two branches of a log use the same indexes, so log ids tell the branches apart.
+
+If the cluster was recovered without that disk, the two logs may fork:
+
+    1 ... common -+- ... last    the log on the disk
+                  +- ... kept    the log that the recovery kept, which the cluster continues
+
 Source: Raft paper 5.3 (log matching), 5.4.1 (which log is more up to date).
 """
 
@@ -16,7 +22,7 @@ from raftctl.cluster.models import LogId, NodeStatus
 
 
 class History(NamedTuple):
-    """What the revisions in a backup mean for the running cluster.
+    """What the revisions in a backup mean for the running cluster. Each number is a revision that serves as a limit.
 
     Attributes:
         confirmed: Writes up to this revision were committed.
@@ -44,34 +50,84 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
         statuses: The members that answer.
         replays: The caller looks for writes that the cluster never had, not for old values.
     """
-    last = about.last_log_id
-    if about.committed is None:  # a backup of a running node
-        return History(confirmed=last.index, possible=last.index, newer=last.index, shared=last.index)
+    if about.committed is None:  # only a backup of a disk has this field
+        return _of_running_node(about)
     committed = about.committed.index
-    if any(status.cluster_id == about.cluster_id for status in statuses):  # a disk of this very cluster
-        return History(confirmed=committed, possible=last.index, newer=committed, shared=committed)
-    # A disk of another cluster. If this cluster was recovered from that one, it knows the last entry that was kept.
+    if any(status.cluster_id == about.cluster_id for status in statuses):
+        return _of_own_disk(about, committed)
+    # The disk is of another cluster. If this cluster was recovered from that one, it knows the last entry that was kept.
     ends = [status.continues.get(about.cluster_id) for status in statuses]
-    continued = next((end for end in ends if end is not None), None)
-    if continued is None:
-        note = "the cluster does not know whether it was recovered from this disk, so the two logs cannot be compared"
-        return History(confirmed=0 if replays else committed, possible=last.index, newer=committed, shared=0, note=note)
-    common = _common_index(about, continued)
-    confirmed = max(committed, common)
+    kept = next((end for end in ends if end is not None), None)
+    if kept is None:
+        return _of_unrelated_disk(about, committed, replays=replays)
+    last = about.last_log_id
+    if (last.term, last.index) <= (kept.term, kept.index):
+        return _of_disk_behind(about, committed, kept)
+    return _of_disk_ahead(about, committed, kept)
+
+
+def _of_running_node(about: BackupDescription) -> History:
+    """Return the history for a backup of a running node. All its writes, up to its last entry, are committed."""
+    end = about.last_log_id.index
+    return History(confirmed=end, possible=end, newer=end, shared=end)
+
+
+def _of_own_disk(about: BackupDescription, committed: int) -> History:
+    """Return the history for a disk of this cluster.
+
+    The logs are equal up to `committed`. The cluster may have committed or replaced the disk's later entries.
+    """
+    return History(confirmed=committed, possible=about.last_log_id.index, newer=committed, shared=committed)
+
+
+def _of_unrelated_disk(about: BackupDescription, committed: int, *, replays: bool) -> History:
+    """Return the history for a disk whose log cannot be compared with the cluster's.
+
+    No part of the logs is known to be shared. A replay cannot tell which writes the cluster has already had, so
+    it treats all of them as unconfirmed, and the operator has to ask for them with `--unconfirmed`.
+    """
+    note = "the cluster does not know whether it was recovered from this disk, so the two logs cannot be compared"
+    confirmed = 0 if replays else committed
+    return History(confirmed=confirmed, possible=about.last_log_id.index, newer=committed, shared=0, note=note)
+
+
+def _of_disk_behind(about: BackupDescription, committed: int, kept: LogId) -> History:
+    """Return the history for a disk whose log is no more up to date than the log that the recovery kept.
+
+    The cluster has every committed write of the disk, so a replay has nothing to repeat. `applied` therefore covers
+    the disk's whole log, and `shared` is 0, so that a replay takes no key for deleted.
+    """
+    last = about.last_log_id
+    confirmed = max(committed, _common_index(about, kept))
     disk = f"entry {last.index} of term {last.term}"
-    cluster = f"entry {continued.index} of term {continued.term}"
-    if (last.term, last.index) <= (continued.term, continued.index):
-        note = f"the cluster has every committed write of the disk: it continues from {cluster}, and the disk ends at {disk}"
-        return History(confirmed, possible=confirmed, newer=confirmed, shared=0, applied=last.index, note=note)
-    note = f"the log on the disk ends at {disk}, but the cluster continues from {cluster}"
-    newer = max(last.index, continued.index)
-    return History(confirmed, possible=last.index, newer=newer, shared=common, applied=common, note=note)
+    cluster = f"entry {kept.index} of term {kept.term}"
+    note = f"the cluster has every committed write of the disk: it continues from {cluster}, and the disk ends at {disk}"
+    return History(confirmed=confirmed, possible=confirmed, newer=confirmed, shared=0, applied=last.index, note=note)
 
 
-def _common_index(about: BackupDescription, continued: LogId) -> int:
-    """Return an index up to which the disk's log equals the log that ends with `continued`.
+def _of_disk_ahead(about: BackupDescription, committed: int, kept: LogId) -> History:
+    """Return the history for a disk whose log is more up to date than the log that the recovery kept.
+
+    The cluster has had the disk's writes up to the fork. It may lack the later ones, which may have been committed.
+    """
+    last = about.last_log_id
+    common = _common_index(about, kept)
+    disk = f"entry {last.index} of term {last.term}"
+    cluster = f"entry {kept.index} of term {kept.term}"
+    return History(
+        confirmed=max(committed, common),
+        possible=last.index,
+        newer=max(last.index, kept.index),
+        shared=common,
+        applied=common,
+        note=f"the log on the disk ends at {disk}, but the cluster continues from {cluster}",
+    )
+
+
+def _common_index(about: BackupDescription, kept: LogId) -> int:
+    """Return an index up to which the disk's log equals the log that ends with `kept`.
 
     A term has one leader, so two logs with entries of one term agree up to the earlier of those entries.
     """
-    ends = [end.index for end in (*about.term_ends, about.last_log_id) if end.term == continued.term]
-    return min(max(ends, default=0), continued.index)
+    ends = [end.index for end in (*about.term_ends, about.last_log_id) if end.term == kept.term]
+    return min(max(ends, default=0), kept.index)

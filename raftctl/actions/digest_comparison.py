@@ -43,12 +43,16 @@ Answers = Mapping[int, DigestReply | CtlError]
 
 def outvoted(replies: Mapping[int, DigestReply]) -> list[int]:
     """Return the nodes whose digest is not the single most common one among the nodes with the same program."""
+    return [node for node, reply in replies.items() if not _has_prevailing_digest(reply, replies.values())]
 
-    def most_common_beside(own: DigestReply) -> list[str]:
-        peers = [reply for reply in replies.values() if reply.is_comparable(own) or reply.digest == own.digest]
-        return multimode(reply.digest for reply in peers)
 
-    return [node for node, reply in replies.items() if most_common_beside(reply) != [reply.digest]]
+def _has_prevailing_digest(own: DigestReply, replies: Collection[DigestReply]) -> bool:
+    """Return whether the digest of `own` is more common than any other digest that it can be compared with.
+
+    A node that runs another program can support the digest by having it too, but never counts against it.
+    """
+    digests = [reply.digest for reply in replies if reply.is_comparable(own) or reply.digest == own.digest]
+    return multimode(digests) == [own.digest]
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,7 +84,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def common(self) -> str | None:
-        """The digest that most nodes have, or None if there is no such digest."""
+        """The most common digest, or None if no node returned one. In a tie, it is the one that sorts first."""
         found = list(self.digests.values())
         return max(sorted(set(found)), key=found.count, default=None)
 
@@ -93,8 +97,10 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     def attributes(self) -> list[str]:
         """The attributes of a replicated class that differ between nodes with the same program."""
         replies = self._replies.values()
-        groups = [[other.parts for other in replies if other.program == reply.program] for reply in replies]
-        return sorted({name for group in groups for name in differing_parts(group)})
+        names: set[str] = set()
+        for program in {reply.program for reply in replies}:
+            names.update(differing_parts([reply.parts for reply in replies if reply.program == program]))
+        return sorted(names)
 
     @property
     def is_tied(self) -> bool:
@@ -129,7 +135,9 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def compare(session: Session, at: int | None) -> Comparison:
-    """Return every member's digest at one entry.
+    """Return every member's digest at one entry, which is the entry `at` if that is given.
+
+    Otherwise the nodes are compared at rest if possible, because that writes nothing, and else at a mark.
 
     Raises:
         CtlError: No node answers, or no node may be asked; `not_observed` if the nodes were never at the same
@@ -138,20 +146,21 @@ def compare(session: Session, at: int | None) -> Comparison:
     observed = session.observe(full_timeout_for=ALL_NODES)
     members = _hashable_members(session, observed)
     reasons = {node: _why_skipped(observed, node) for node in members}
-    down = {node: CtlError("unreachable", f"node {node} {why}") for node, why in reasons.items() if why}
-    asked = [node for node in members if node not in down]
+    skipped = {node: CtlError("unreachable", f"node {node} {why}") for node, why in reasons.items() if why}
+    asked = [node for node in members if node not in skipped]
     _note_stalls(session, observed, asked)
 
     def compared(answers: Answers, index: int, *, marked: bool) -> Comparison:
         damaged = {node: _to_rebuild(observed, node) for node in _damaged(session, observed, answers)}
-        return Comparison(cluster=observed.cluster, index=index, marked=marked, answers={**down, **answers}, damaged=damaged)
+        all_answers = {**skipped, **answers}
+        return Comparison(cluster=observed.cluster, index=index, marked=marked, answers=all_answers, damaged=damaged)
 
     if at is not None:
         return compared(_digests_at(session, asked, at), at, marked=False)
     can_mark = not session.flags.dry_run and observed.leader is not None
-    rounds = _rounds_without_mark(observed, asked, can_mark=can_mark)
-    answers, index = _at_rest(session, asked, rounds)
-    if index is not None:
+    first_rounds = _rounds_without_mark(observed, asked, can_mark=can_mark)
+    if at_rest := _at_rest(session, asked, first_rounds):
+        answers, index = at_rest
         return compared(answers, index, marked=False)
     if not can_mark:
         raise _no_common_entry(dry_run=session.flags.dry_run)
@@ -161,9 +170,11 @@ def compare(session: Session, at: int | None) -> Comparison:
     except CtlError as error:
         if error.exit_code is not ExitCode.AUTH:
             raise
-        answers, index = _at_rest(session, asked, ROUNDS_MAX - rounds)  # this client may only read
-        if index is None:
+        # This client may not write a mark, so it uses the remaining rounds to find the nodes at rest.
+        at_rest = _at_rest(session, asked, ROUNDS_MAX - first_rounds)
+        if at_rest is None:
             raise
+        answers, index = at_rest
         return compared(answers, index, marked=False)
     return compared(answers, index, marked=True)
 
@@ -239,10 +250,10 @@ def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
     return len({index_of(log_id) for status in statuses for log_id in (status.applied, status.last_log)}) <= 1
 
 
-def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answers, int | None]:
+def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answers, int] | None:
     """Ask for the present digests up to `rounds` times, until all are of one entry. Return them with its index.
 
-    The index is None if the nodes were never at the same entry, and 0 if no node returned a digest.
+    The index is 0 if no node returned a digest. The result is None if the nodes were never at the same entry.
     """
     for _ in range(rounds):
         answers = _digests_at(session, nodes, None)
@@ -252,7 +263,7 @@ def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answe
         if not indexes:
             check_allowed(answers)
             return answers, 0
-    return {}, None
+    return None
 
 
 def check_allowed(answers: Answers) -> None:
@@ -342,7 +353,7 @@ def _table(verdict: Comparison) -> Table:
             rows.append([str(node), str(reply.index), Cell(reply.digest, Tone.BAD if differs else Tone.GOOD), ""])
     index_title = "REVISION" if verdict.is_etcd else "ENTRY"
     digest_title = "HASH-COMPACTED REVISION" if verdict.is_etcd else "SHA-256 OF THE STATE MACHINE"
-    # the sentence names the entry too, whose index has 14 digits after a restore
+    # A narrow table can do without the index: it has 14 digits after a restore, and the sentence below names it too.
     columns = [Column("NODE", right=True), Column(index_title, right=True, spare=1), Column(digest_title)]
     if verdict.missing or verdict.not_comparable:
         columns.append(Column("NOTE", below=True))

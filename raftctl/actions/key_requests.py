@@ -37,15 +37,14 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
     """
     try_for_s = session.timeout_s
     last: CtlError | None = None
-    report_at: float | None = time.monotonic() + _REPORT_AFTER_S
-    unknown: CtlError | None = None  # the last attempt that may have been carried out
+    unknown: CtlError | None = None  # the error of the last attempt that may have been carried out
+    report_at = time.monotonic() + _REPORT_AFTER_S
+    is_reported = False
     while True:
         try:
             return attempt()
         except CtlError as error:
-            # A refusal does not tell whether an earlier attempt took effect.
-            is_undecided = unknown is not None and error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
-            if not (error.is_transient or error.code in _RESTARTING or is_undecided):
+            if _is_final(error, may_have_taken_effect=unknown is not None):
                 raise
             if error.outcome_unknown:
                 unknown = error
@@ -54,9 +53,18 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
                 last = error
             if not session.deadline.again(every_s=0.2):
                 raise _deadline_error(last, unknown, try_for_s) from error
-            if report_at is not None and time.monotonic() >= report_at:
+            if not is_reported and time.monotonic() >= report_at:
                 session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
-                report_at = None
+                is_reported = True
+
+
+def _is_final(error: CtlError, *, may_have_taken_effect: bool) -> bool:
+    """Return whether an error ends the retries. `may_have_taken_effect` refers to the earlier attempts."""
+    if error.is_transient or error.code in _RESTARTING:
+        return False
+    # A refusal does not tell whether an earlier attempt took effect.
+    is_undecided = may_have_taken_effect and error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
+    return not is_undecided
 
 
 def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:

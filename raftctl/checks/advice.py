@@ -32,6 +32,9 @@ _OF_THE_NODE: Final = frozenset({"identity", "blank-target", "space", "data-agre
 def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -> Advice:
     """Return the advice with the `--override` that each command needs now, or with a step that says
     what blocks the command. `run` is the run that the cluster knows of.
+
+    A command that needs an override, a blocked command, and all commands after a blocked one are marked
+    `by_hand`, so that `doctor --fix` does not run them.
     """
     advice = with_recovery_in_pods(Advice(hint)) if observed.is_in_pods else Advice(hint)
     steps: list[Step] = []
@@ -41,7 +44,7 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
             continue
         is_prepared = any(earlier.command is None for earlier in steps)  # an earlier step is work for a person
         failed = _refusing(observed, command, run, is_prepared=is_prepared)
-        # `no-lock` can be overridden, but its failure may mean that a run is in progress.
+        # `no-lock` can be overridden, but that is never advised, because a run may be in progress.
         blocking = [one for one in failed if not one.overridable or one.rule == "no-lock"]
         if blocking:
             rest = Advice(*advice.steps[at + 1 :]).with_commands(Command.by_hand)
@@ -83,6 +86,7 @@ def _rules_of_rejoin(observed: Observation, command: Command, *, is_prepared: bo
     node = next(iter(command.arguments), None)
     if not isinstance(node, int):  # the reader has to fill it in
         return []
+    # What a follower reports now says nothing about its state after a person has worked on it.
     by_then = observed.without(node) if is_prepared and not observed.leads(node) else observed
     if observed.is_etcd:
         return rebuild_rules(by_then, node, {}, None)

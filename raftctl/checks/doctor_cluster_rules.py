@@ -23,8 +23,9 @@ from raftctl.checks.recovery_advice import (
     to_restore_all,
     to_restore_quorum,
 )
-from raftctl.cluster import pods, quorum
+from raftctl.cluster import pods
 from raftctl.cluster.observation import SUPERSEDED, Absence, Observation
+from raftctl.cluster.quorum import candidates
 from raftctl.cluster.states import Role
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.text import by_count, counted, human_ms, listed, node_list
@@ -87,7 +88,8 @@ def _leaderless(observed: Observation) -> str:
 
 
 def _winners(observed: Observation, *, without: Collection[int]) -> list[int]:
-    return [candidate.node for candidate in quorum.candidates(observed, without=without) if candidate.can_win]
+    """Return the nodes that could win an election without the votes of the nodes in `without`."""
+    return [candidate.node for candidate in candidates(observed, without=without) if candidate.can_win]
 
 
 def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -142,15 +144,18 @@ def _up(observed: Observation) -> str:
 
 
 def _bring_back(observed: Observation) -> str:
-    """Return how to bring nodes back. Nodes that answer have a finding of their own."""
-    wrong = [node for node in observed.absences if observed.is_misplaced(node)]
-    silent = [node for node, why in observed.absences.items() if why is Absence.SILENT and node not in wrong]
-    others = [node for node in observed.absences if observed.status(node) is not None or node in wrong]
+    """Return how to bring the absent voters back.
+
+    If anything answers at a voter's address, even a different node, another finding gives the remedy.
+    """
+    misplaced = [node for node in observed.absences if observed.is_misplaced(node)]
+    silent = [node for node, why in observed.absences.items() if why is Absence.SILENT and node not in misplaced]
+    answering = [node for node in observed.absences if observed.status(node) is not None or node in misplaced]
     parts = []
     if silent:
         parts.append(f"bring back {node_list(silent)}")
-    if others:
-        parts.append(f"see the findings about {node_list(others)}")
+    if answering:
+        parts.append(f"see the findings about {node_list(answering)}")
     return "; ".join(parts)
 
 
@@ -245,13 +250,18 @@ def _lack_of_addresses(facts: DoctorInput) -> str:
     """Return which members the endpoints do not lead to, as the text that follows the context's name, or ""."""
     if facts.now.is_etcd:  # the context remembers its members
         return ""
-    members = {host_and_port(address.management): node for node, address in facts.now.membership.nodes.items()}
-    named = {host_and_port(endpoint) for endpoint in facts.endpoints}
-    reached = {node.status.node_id for node in facts.now.nodes if node.status and host_and_port(node.management) in named}
-    missing = [node for place, node in members.items() if place not in named and node not in reached]
+    member_at = {host_and_port(address.management): node for node, address in facts.now.membership.nodes.items()}
+    endpoints = {host_and_port(endpoint) for endpoint in facts.endpoints}
+    # An endpoint also leads to a member if the member answered there, under an address other than its own.
+    answered = {
+        report.status.node_id
+        for report in facts.now.nodes
+        if report.status and host_and_port(report.management) in endpoints
+    }
+    missing = [node for address, node in member_at.items() if address not in endpoints and node not in answered]
     if not missing:
         return ""
-    if named.isdisjoint(members):  # a load balancer may choose which members are reached
+    if endpoints.isdisjoint(member_at):  # a load balancer may choose which members are reached
         return "has no direct address of any member"
     return f"lacks the address of {node_list(sorted(missing))}"
 
@@ -262,9 +272,9 @@ def _no_longer_members(urls: Sequence[str]) -> str:
 
 def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
     places = {endpoint: host_and_port(endpoint) for endpoint in facts.endpoints if endpoint.lower().startswith("http://")}
-    far = [endpoint for endpoint, place in places.items() if place is not None and not is_loopback(place[0])]
-    if far:
-        evidence = f"traffic to {listed(far)} is not encrypted, so tokens and data can be read and changed in transit"
+    remote = [endpoint for endpoint, place in places.items() if place is not None and not is_loopback(place[0])]
+    if remote:
+        evidence = f"traffic to {listed(remote)} is not encrypted, so tokens and data can be read and changed in transit"
         severity = Severity.INFO
         fix = Advice("use https: docs/security.md has the steps", "until then use a private network, such as a VPN")
         if any(status.tls is not None for status in facts.now.statuses):

@@ -38,12 +38,22 @@ class Event(msgspec.Struct, frozen=True):
     data: Mapping[str, Any]
 
 
+_Item = RawEvent | CtlError | str | None
+"""What the queue holds for a node:
+
+- `RawEvent`: The node has sent this event.
+- `CtlError`: The node has refused the credentials.
+- `str`: The stream has ended or could not be opened, for this reason.
+- None: `FIRST_EVENT_S` have passed since raftctl began to follow the node.
+"""
+
+
 class Watch:
     """Follows several nodes; iterate over `events`."""
 
     def __init__(self, client: ClusterClient) -> None:
         self._client = client
-        self._queue: queue.Queue[tuple[int, RawEvent | CtlError | str | None]] = queue.Queue(_QUEUED_MAX)
+        self._queue: queue.Queue[tuple[int, _Item]] = queue.Queue(_QUEUED_MAX)
         self._listening: set[int] = set()
         self._lost: set[int] = set()
         """The nodes whose connection has been reported as lost."""
@@ -97,32 +107,36 @@ class Watch:
                 return
             yield from self._events(node, received)
 
-    def _events(self, node: int, received: RawEvent | CtlError | str | None) -> Iterator[Event]:
-        """Yield the events for an item of the queue.
-
-        An item is an event, a refusal, the reason why the stream has ended, or None when the first event is
-        due.
-        """
-        if received is None:
-            if node in self._heard:
-                return
-            received = f"no status within {FIRST_EVENT_S:g} s; does a proxy buffer the stream?"
+    def _events(self, node: int, received: _Item) -> Iterator[Event]:
+        """Yield the events for an item of the queue."""
+        is_first = node not in self._heard
         self._heard.add(node)
         if isinstance(received, RawEvent):
-            if node in self._lost:
-                self._lost.discard(node)
-                self._refusing.discard(node)
-                yield Event(node, "connection", None, {"connected": True, "detail": "answers again"})
-            data = _decoded(received.data)
-            if received.kind == "membership":
-                for member in map(int, data.get("nodes") or {}):
-                    self.listen_to(member)
-            yield Event(node, received.kind, received.event_id or None, data)
+            yield from self._delivered(node, received)
         elif isinstance(received, CtlError):
             yield from self._refused(node, received)
-        elif node not in self._lost:
+        elif received is not None:
+            yield from self._disconnected(node, received)
+        elif is_first:  # the timer has expired before anything arrived from the node
+            yield from self._disconnected(node, f"no status within {FIRST_EVENT_S:g} s; does a proxy buffer the stream?")
+
+    def _delivered(self, node: int, raw: RawEvent) -> Iterator[Event]:
+        """Yield a node's event, preceded by its reconnection if the node was lost. Follow any new member."""
+        if node in self._lost:
+            self._lost.discard(node)
+            self._refusing.discard(node)
+            yield Event(node, "connection", None, {"connected": True, "detail": "answers again"})
+        data = _decoded(raw.data)
+        if raw.kind == "membership":
+            for member in map(int, data.get("nodes") or {}):
+                self.listen_to(member)
+        yield Event(node, raw.kind, raw.event_id or None, data)
+
+    def _disconnected(self, node: int, why: str) -> Iterator[Event]:
+        """Report a lost connection once."""
+        if node not in self._lost:
             self._lost.add(node)
-            yield Event(node, "connection", None, {"connected": False, "detail": received})
+            yield Event(node, "connection", None, {"connected": False, "detail": why})
 
     def _refused(self, node: int, refusal: CtlError) -> Iterator[Event]:
         """Report a refusal once, and raise it if no node is left to follow."""

@@ -13,12 +13,19 @@ from typing import Final
 from raftctl.command_table import COMMANDS
 
 _ARGUMENT: Final = r"(?:\d+(?:=\S*[^\s,])?|[A-Z]+(?:=[A-Z,]*[A-Z])?)(?![\w/-])"
+"""A number or a placeholder, with an optional value: `3`, `1=host:7001`, `NODE` or `ID=RAFT,URL`."""
+_OPTION: Final = rf"--[a-z][a-z-]*(?: {_ARGUMENT})?"
 _NAME: Final = "|".join(sorted(COMMANDS, key=len, reverse=True))
-_COMMAND: Final = rf"(?<![\w./-])raftctl (?:{_NAME})(?![\w-])(?: {_ARGUMENT})*(?: --[a-z][a-z-]*(?: {_ARGUMENT})?)*"
+"""The name of any command. Longer names come first, because the first alternative that matches is taken."""
+_COMMAND: Final = rf"(?<![\w./-])raftctl (?:{_NAME})(?![\w-])(?: {_ARGUMENT})*(?: {_OPTION})*"
+"""`raftctl`, a command's name, its arguments and its options. Neither name may be part of a longer word or a path."""
 
 
 def steps_in(hint: str) -> Iterator[tuple[str, list[str]]]:
-    """Yield the text and the argument list of each step."""
+    """Yield the text and the argument list of each step. The list is empty for a step without a command.
+
+    A step ends at a semicolon or after a command.
+    """
     for clause in filter(None, hint.split("; ")):
         found = re.search(_COMMAND, clause) if "raftctl " in clause else None
         if found is None:
@@ -26,8 +33,9 @@ def steps_in(hint: str) -> Iterator[tuple[str, list[str]]]:
             continue
         before = clause[: found.start()].rstrip(" :,")
         after = clause[found.end() :]
-        if after.startswith(" "):  # the command is the subject, as in "raftctl doctor finds the cause"
-            before = ", ".join(filter(None, (before, f"this{after}")))
+        if after.startswith(" "):
+            # The command is the subject: "raftctl doctor finds the cause" gets the text "this finds the cause".
+            before = f"{before}, this{after}" if before else f"this{after}"
             after = ""
         yield before, found[0].split()
         yield from steps_in(after.lstrip(" ,"))

@@ -13,7 +13,8 @@ A wipe has these steps, and the next start completes an interrupted wipe:
 An undo also stores its plan first, as `restore.json`, and is completed in the same way.
 
 Retired data can be restored only for the wipe that the node is recovering from. That data is
-identified by the generation of its log (`generations`).
+identified by the *generation* of its log, a unique name that a log gets in a wipe or an undo (`generations`).
+Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found.
 Described in docs/rejoin.md.
 """
 
@@ -97,13 +98,13 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
         StorageFailed: The disk failed.
     """
     with disk_errors("wiping", path):
-        begun = _interrupted_wipe(path, files)
-        if begun is None:
-            finish_interrupted(path, files)
-            begun = _last_wipe_if_still_empty(path, files)
-            if begun is not None and recover_until <= begun.recovery.until:
-                return begun.retired
-        plan = begun or _new_wipe(path, files)
+        to_continue = _interrupted_wipe(path, files)
+        if to_continue is None:
+            finish_interrupted(path, files)  # an undo may have been interrupted instead
+            to_continue = _last_wipe_if_still_empty(path, files)
+            if to_continue is not None and recover_until <= to_continue.recovery.until:
+                return to_continue.retired  # that wipe is complete, and its barrier is late enough
+        plan = to_continue or _new_wipe(path, files)
         until = max(recover_until, plan.recovery.until)
         plan = msgspec.structs.replace(plan, recovery=Recovery(until, reason[:REASON_CHARACTERS_MAX]))
         files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
@@ -166,15 +167,20 @@ def finish_interrupted(path: Path, files: Files) -> None:
 
 
 def _new_wipe(path: Path, files: Files) -> Wipe:
-    """Return the plan of a wipe; the caller sets its barrier."""
+    """Return the plan of a wipe; the caller sets its barrier.
+
+    The plan says what an undo needs. `retires` is the generation of the log in place, or "" if there is no
+    log of this node to restore. `retired_before` is the generation that may be restored again after the undo.
+    """
     hard_state, stored = _read_stored(path, files)
     retires = ""
     retired_before = stored.retired
     if files.exists(path / LOG_DIRECTORY):
         generation = read_generation(path, files)
         if belongs(generation, stored):
-            retires = generation or new_generation(files)
-        if stored.retired and generation == stored.retired:  # the log was moved back by hand
+            retires = generation or new_generation(files)  # a log that was never wiped has no generation yet
+        if stored.retired and generation == stored.retired:
+            # The retired log was moved back by hand, so the two stored generations have changed places.
             retired_before = stored.generation
     return Wipe(
         retired=new_name(path, files),
@@ -191,7 +197,7 @@ def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     retired = path / plan.retired
     # The old log gets its generation first, so that it matches `retired` as soon as that is stored with the vote.
     old_log_parent = retired if files.exists(retired / LOG_DIRECTORY) else path
-    if plan.retires and read_generation(old_log_parent, files) != plan.generation:
+    if plan.retires and read_generation(old_log_parent, files) != plan.generation:  # never relabel the new log
         write_generation(old_log_parent, plan.retires, files)
     _save(path, plan.recovery, Generations(plan.generation, plan.retires), files)
     make_directory(retired, files)
@@ -218,11 +224,13 @@ def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
     if plan is None or plan.generation:
         return plan
     hard_state, stored = _read_stored(path, files)
-    is_retired = files.exists(path / plan.retired)
-    if stored.generation or (is_retired and hard_state.recovery is None):
-        # This wipe was completed, and its `wipe.json` was moved back by hand with the data. An
-        # interrupted wipe would have left no generation beside the vote. It would also have left a marker
-        # if the retired directory exists, because that version stored the marker first.
+    has_retired_directory = files.exists(path / plan.retired)
+    # Version 0.1.0 kept `wipe.json` with the retired data, so the file may have been moved back by hand with that
+    # data. Two signs show that the wipe was completed. First, an interrupted wipe of that version leaves no generation
+    # beside the vote. Second, it stores the marker before it makes the retired directory, so it cannot leave that
+    # directory without a marker.
+    is_completed = bool(stored.generation) or (has_retired_directory and hard_state.recovery is None)
+    if is_completed:
         if not stored.generation:
             save_generations(path, files, generation=new_generation(files))
         files.unlink(path / WIPE_NAME)
@@ -230,7 +238,9 @@ def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
         return None
     has_log = any(files.exists(directory / LOG_DIRECTORY) for directory in (path / plan.retired, path))
     retires = new_generation(files) if has_log else ""
-    recovery = max(plan.recovery, hard_state.recovery or plan.recovery, key=lambda marker: marker.until)
+    recovery = plan.recovery
+    if hard_state.recovery is not None and hard_state.recovery.until > recovery.until:
+        recovery = hard_state.recovery  # the later barrier counts
     plan = msgspec.structs.replace(plan, recovery=recovery, generation=new_generation(files), retires=retires)
     files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
     return plan
@@ -265,7 +275,8 @@ def _name_older_wipes(path: Path, files: Files) -> None:
     notes = (note for note in notes_in(path, files) if note.recovery == recovery)
     newest = max(notes, key=lambda note: age_of(note.retired), default=None)
     if newest is not None and files.exists(path / newest.retired / LOG_DIRECTORY / MARKS_NAME):
-        # it is unknown whether a damaged log continued beyond the barrier
+        # The retired log may be restored only if the current log has no entry beyond the barrier. If the
+        # current log is damaged, that is unknown, so the retired log gets no generation.
         with suppress(StorageError):
             if last_log_id(path, files).index <= newest.recovery.until.index:
                 retired = ensure_generation(path / newest.retired, files)

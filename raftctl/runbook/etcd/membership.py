@@ -91,7 +91,10 @@ def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
 
 
 def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member], bool]) -> list[Finding]:
-    """Return the rules of a step that calls `remove`. If the successor is added later, etcd must accept it."""
+    """Return the rules of a step that calls `remove`.
+
+    If the new member has yet to be added, the rules for adding it are checked too, because a removal is final.
+    """
     if not (node := number_of(run, is_meant)):
         return []
     rules = [*removal_rules(observed, node)]
@@ -178,15 +181,22 @@ def await_listed(run: Run, state: ExchangeState, timeout_s: float) -> None:
     again = run.poll(timeout_s, every_s=0.5)
     while True:
         observed = run.client.observe(full_timeout_for=ALL_NODES)
-        lists = ask_each(run.session.etcd.members_known_to, [*filter(observed.runs, observed.membership.voters)])
-        behind = [
-            node for node, members in lists.items() if isinstance(members, CtlError) or not any(map(state.is_new, members))
-        ]
+        behind = _voters_without_new_id(run, state, observed)
         if not behind or number_of(run, state.has_started):
             return
         if not again():
             message = f"{state.name} must not start yet, because {node_list(behind, 'does', 'do')} not list its new id"
             raise CtlError("not_observed", message, hint=f"reconnect {node_list(behind)} with the other members")
+
+
+def _voters_without_new_id(run: Run, state: ExchangeState, observed: Observation) -> list[int]:
+    """Return the running voters whose list of members lacks the new id, or cannot be read."""
+    running = [node for node in observed.membership.voters if observed.runs(node)]
+    behind = []
+    for node, members in ask_each(run.session.etcd.members_known_to, running).items():
+        if isinstance(members, CtlError) or not any(state.is_new(member) for member in members):
+            behind.append(node)
+    return behind
 
 
 def catch_up(run: Run, state: ExchangeState, limit: Limit) -> tuple[int, int | None]:
@@ -221,7 +231,8 @@ def prove_equal(run: Run, needed: Iterable[int]) -> tuple[str, str]:
     replies = run.client.digests([status.node_id for status in observed.of_members], None, wait_s=WAIT_S_MAX)
     check_allowed(replies)
     hashes = {node: reply.digest for node, reply in replies.items() if isinstance(reply, DigestReply)}
-    if not hashes or not {*needed} <= {*hashes} or len(hashes) < min(2, len(observed.membership.voters)):
+    hashes_min = 2 if len(observed.membership.voters) > 1 else 1
+    if len(hashes) < hashes_min or any(node not in hashes for node in needed):
         raise CtlError("needs_attention", "too few members returned a hash to compare the data", hint=see("status"))
     digest, *others = set(hashes.values())
     if others:

@@ -42,6 +42,7 @@ class EtcdRestart(RollingRestart):
     state: EtcdRestartState
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
+        """Take over from a run that left a member stopped. Return None if there is nothing to take over."""
         kept = stopped_node_first(observed, progress, self.params.only)
         if kept is None:
             return None
@@ -73,14 +74,21 @@ class EtcdRestart(RollingRestart):
         Another machine that has failed meanwhile must not keep a resumed run from starting the stopped
         member.
         """
-        if all(f"restart-{other}" in run.progress.done for other in self.state.stopping):
+        has_unfinished_restart = any(not _is_restarted(run, member) for member in self.state.stopping)
+        if not has_unfinished_restart:
             try_drivers(run, [self._member(run, node).machine], Needs())
 
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
+        """Wait for a healthy cluster, unless this member's stop has begun: it may be down until the run starts it."""
         if node not in self.state.stopping:
             wait_until_healthy(run, self.params.timeout_s)
 
     def _restart(self, run: Run, *, node: int) -> str:
+        """Stop and start a member.
+
+        The journal records `stopping` before the stop, so that a rollback knows that the member may be down. It
+        records `stopped` afterwards, so that a resumed run does not stop the member again.
+        """
         driver = self._member(run, node)
         state = self.state
         if node not in state.stopped:
@@ -96,9 +104,11 @@ class EtcdRestart(RollingRestart):
         return f"node {node} is running again and has caught up"
 
     def _ensure_running(self, run: Run, *, node: int) -> None:
+        """Start a member that this run may have left stopped, unless it answered with the wrong identity."""
         driver = self._member(run, node)
         state = self.state
-        is_back = f"restart-{node}" in run.progress.done or (node in state.stopped and driver.machine.listens())
+        # A member that listens is back only if its stop was observed. Otherwise it may be the old process, about to end.
+        is_back = _is_restarted(run, node) or (node in state.stopped and driver.machine.listens())
         if node in state.strangers:
             run.output.warn(f"node {node} stays stopped; to rebuild it", Command("rejoin-node", node))
         elif node in state.stopping and not is_back:
@@ -107,6 +117,10 @@ class EtcdRestart(RollingRestart):
     def _member(self, run: Run, node: int) -> MemberDriver:
         machine = Machine.of(self.state, node, self.params.drivers[node], self.state.members[node])
         return MemberDriver(run, self.state, machine, self.params.timeout_s, Needs())
+
+
+def _is_restarted(run: Run, node: int) -> bool:
+    return f"restart-{node}" in run.progress.done
 
 
 def _rules(observed: Observation, order: Sequence[int], lock_holder: LockHolder | None) -> list[Finding]:

@@ -112,8 +112,11 @@ def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
         CtlError: `not_observed` if the cluster is not healthy in time.
     """
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
-    while lacking := not_healthy(observed := run.client.observe(full_timeout_for=ALL_NODES)):
+    while True:
+        observed = run.client.observe(full_timeout_for=ALL_NODES)
+        lacking = not_healthy(observed)
+        if not lacking:
+            return observed
         if not again():
             message = f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(lacking)}"
             raise CtlError("not_observed", message, hint=Advice("to see the problems and their fixes", Command("doctor")))
-    return observed
