@@ -93,7 +93,7 @@ def sandbox_of(entry: ContextEntry | None) -> Path | None:
 
 
 class HungProcessError(CtlError):
-    """A node does not answer, and starting it has done nothing, because its process was running."""
+    """A node's process is running but does not answer, so starting the node does not help."""
 
 
 class Sandbox:
@@ -250,24 +250,28 @@ class Sandbox:
 
     def stop(self, number: int) -> bool:
         """Stop the process of a node with SIGTERM, then with SIGKILL. Return whether SIGTERM was enough."""
-        was_graceful = True
         if not self.running(number):
             self._adopt_process(number)
         node = self.state.nodes[number]
-        for how in (signal.SIGTERM, signal.SIGKILL):
-            again = poll(_STOP_S, every_s=0.05)
-            if self.running(number):
-                was_graceful = how is signal.SIGTERM
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(node.pid, how)
-            while self.running(number) and again():
-                pass
+        self._signal_and_wait(number, signal.SIGTERM)
+        needed_kill = self._signal_and_wait(number, signal.SIGKILL)
         if self.running(number):
             raise CtlError("not_observed", f"process {node.pid} of node {number} cannot be stopped")
         with self._editing(number) as saved:
             if saved.pid == node.pid:  # otherwise the node was started again meanwhile
                 saved.pid = saved.began = 0
-        return was_graceful
+        return not needed_kill
+
+    def _signal_and_wait(self, number: int, how: signal.Signals) -> bool:
+        """Signal a node's process if it is running, and wait a limited time for its exit. Return whether it was running."""
+        again = poll(_STOP_S, every_s=0.05)
+        was_running = self.running(number)
+        if was_running:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.state.nodes[number].pid, how)
+        while self.running(number) and again():
+            pass
+        return was_running
 
     def wipe(self, number: int, recover_until: LogId, reason: str, expect_boot: int | None = None) -> str:
         """Wipe a stopped node, keeping its vote; return where the old data is kept.
@@ -311,7 +315,7 @@ class Sandbox:
                 )
 
     def hung(self, number: int) -> HungProcessError:
-        """Return the error for a silent node whose process did not have to be started."""
+        """Return the error for a node whose process was already running, but does not answer."""
         stop = Command("dev stop", number, dir=None if self.directory == sandbox_path(None) else self.directory)
         hint = Advice("stop it", stop, "then repeat this command", f"its log is {self.log_path(number)}")
         message = f"the process of node {number} is already running, but does not answer"

@@ -28,7 +28,7 @@ _TAG_BITS: Final = 31
 
 
 def tag_for_commits(connection: apsw.Connection, files: Files, *, has_frames: bool) -> int:
-    """Return the tag for the commits of a database that was just opened."""
+    """Return the tag for the commits of a database that was just opened. `has_frames` is False if its log is empty."""
     return int(connection.pragma("user_version")) if has_frames else files.random_bits(_TAG_BITS)
 
 

@@ -57,36 +57,42 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
             address and cannot be asked.
     """
     own = site.address.raft
-    addresses = {address.raft for address in members.nodes.values()}
-    if own not in addresses:
-        addresses.clear()
+    in_backup = {address.raft for address in members.nodes.values()}
+    is_rehearsal = own not in in_backup
+    addresses: set[str] = set() if is_rehearsal else in_backup
     if identity is None:
         asker = PeerId(site.node_id, new_incarnation(Files()))
     else:
         asker = PeerId(site.node_id, identity.incarnation)
         addresses |= _known_addresses(site.directory, identity)
     for reply in _ask(site.cluster, asker, sorted(addresses - {own}), tls):
-        if isinstance(reply, NoAnswerError):
-            continue
-        if isinstance(reply, TransportError):
-            raise WouldLose(
-                f"a node of the old cluster may be running, but cannot be asked ({reply}); nothing was changed",
-                path=str(site.directory),
-                hint="stop all other nodes and any proxy at their raft addresses, or correct the TLS settings of this node",
-            )
-        recollection = reply.recollection
-        if recollection is None or recollection.copied == "fenced":
-            continue
-        if any(address.raft == own for address in recollection.membership.membership.nodes.values()):
-            raise WouldLose(
-                f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own} as a member: "
-                "there would be two clusters; nothing was changed",
-                path=str(site.directory),
-                hint=Hint(
-                    run("to rebuild this node from that cluster, start it, then", "raftctl rejoin-node", site.node_id),
-                    "to go back to the backup, stop all nodes first",
-                ),
-            )
+        _check_reply(site, reply)
+
+
+def _check_reply(site: Site, reply: BootstrapReply | TransportError) -> None:
+    """Raise `WouldLose` if the replying node lists the stopped node's address as a member, or cannot be asked."""
+    if isinstance(reply, NoAnswerError):
+        return
+    if isinstance(reply, TransportError):
+        raise WouldLose(
+            f"a node of the old cluster may be running, but cannot be asked ({reply}); nothing was changed",
+            path=str(site.directory),
+            hint="stop all other nodes and any proxy at their raft addresses, or correct the TLS settings of this node",
+        )
+    recollection = reply.recollection
+    if recollection is None or recollection.copied == "fenced":
+        return
+    own = site.address.raft
+    if any(address.raft == own for address in recollection.membership.membership.nodes.values()):
+        raise WouldLose(
+            f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own} as a member: "
+            "there would be two clusters; nothing was changed",
+            path=str(site.directory),
+            hint=Hint(
+                run("to rebuild this node from that cluster, start it, then", "raftctl rejoin-node", site.node_id),
+                "to go back to the backup, stop all nodes first",
+            ),
+        )
 
 
 def _known_addresses(directory: Path, identity: Identity) -> set[str]:

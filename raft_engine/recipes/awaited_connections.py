@@ -24,7 +24,7 @@ from raft_engine.recipes.connections import KEEP_ALIVE_S, RAFT_HEADERS, SEND_BYT
 CLOSE_AFTER_S: Final = 5.0
 """How long the connections of a client stay open after the client was garbage-collected."""
 _TAKEN: Final[ContextVar[list[asyncio.Transport]]] = ContextVar("taken")
-"""The connections that the connector has taken for the request of this task."""
+"""The connections that the connector has taken for this task's request, which aborts those that are closing."""
 _Sessions = dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, object]]
 """Each loop's session, and its generator from `_session_of_loop`. Dropping the generator closes the connections."""
 
@@ -42,7 +42,8 @@ class AwaitedPool:
     ) -> Response:
         """Send a POST like `BlockingPool.request`. aiohttp never repeats a POST."""
         session = await self._session()
-        # aiohttp wants a large body as a file, and `sock_read` begins only when the body is sent.
+        # aiohttp wants a large body as a file. `sock_read` does not limit the time for sending, so such a body
+        # also gets a total timeout.
         is_large = len(body) > SEND_BYTES
         data = io.BytesIO(body) if is_large else body
         total_s = 2 * reply_s if is_large else None
@@ -59,13 +60,14 @@ class AwaitedPool:
             raise NoResponseError(str(error) or "timed out") from error
         except (aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
             self.drop_idle()
-            name = type(error).__name__
+            error_name = type(error).__name__
         finally:
             for transport in taken:
                 if transport.is_closing():  # an orderly close waits for the server, and could outlast the event loop
                     with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
                         transport.abort()
-        raise NoResponseError(name)  # with no cause, because the `repr` of such an error may show the token
+        # Only the last `except` gets here. Raising outside it drops aiohttp's error, whose `repr` may show the token.
+        raise NoResponseError(error_name)
 
     def drop_idle(self) -> None:
         """Make the next requests use new connections."""
@@ -100,7 +102,7 @@ def _close(sessions: _Sessions, pid: int) -> None:
         # cancel the closing. In that case the loop's own shutdown closes the connections.
         if pid == os.getpid():
             with contextlib.suppress(RuntimeError):
-                last_reference = [generator]
+                last_reference = [generator]  # clearing the list drops the generator, which closes the connections
                 loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, last_reference.clear)
 
 
@@ -139,9 +141,15 @@ class _Connector(aiohttp.TCPConnector):
         self.generation = 0
         """Connections of earlier generations are not used again."""
         self._used: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
-        """The generation of each connection. A new one is not checked, because it may have input from the TLS handshake."""
+        """The generation in which each connection was first used."""
 
     async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
+        """Return a new connection, or a kept one that is still usable. Close the other kept ones on the way.
+
+        A kept connection is usable if it is of the current generation and has no input. Input on an idle
+        connection means that the server has closed it. A new connection is not checked, because it may have
+        input from the TLS handshake.
+        """
         while True:
             connection = await super().connect(*args, **kwargs)
             if (transport := connection.transport) is not None:

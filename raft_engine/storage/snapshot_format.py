@@ -27,7 +27,9 @@ from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import POINT_SUFFIX, SnapshotMeta
 
 VERSION: Final = 2
+"""The newest version that a reader accepts. Only points are written with it."""
 _FULL_VERSION: Final = 1
+"""The version of a snapshot that holds its own data."""
 CHUNK_BYTES_MAX: Final = 64 * 1024 * 1024
 """The largest chunk that a reader accepts, which is also the limit of an entry's data."""
 SPLIT_BYTES: Final = 4 * 1024 * 1024
@@ -120,8 +122,8 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
     trailer = read_at(size - _TRAILER.size, _TRAILER.size)
     if len(trailer) != _TRAILER.size:
         raise Damaged("the snapshot is cut short", path=path, offset=size - _TRAILER.size)
-    mark, _count, whole, _crc = _TRAILER.unpack(trailer)
-    if mark != _TRAILER_MARK or whole != size:
+    mark, _count, total_bytes, _crc = _TRAILER.unpack(trailer)
+    if mark != _TRAILER_MARK or total_bytes != size:
         raise Damaged("the snapshot does not end with a valid trailer", path=path, offset=size - _TRAILER.size)
     return meta
 
@@ -167,6 +169,7 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
     end = (size or _SIZE_UNKNOWN) - _TRAILER.size
     while offset < end:
         prefix = read_at(offset, _CHUNK.size)
+        # A prefix that is cut short counts as the trailer's mark, so that one of the checks below reports it.
         length, crc = _CHUNK.unpack(prefix) if len(prefix) == _CHUNK.size else (_TRAILER_MARK, 0)
         if length == _TRAILER_MARK and size is None:
             end = offset
@@ -185,8 +188,8 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
     trailer = read_at(end, _TRAILER.size)
     if len(trailer) != _TRAILER.size:
         raise Damaged("the snapshot is cut short", path=path, offset=end)
-    mark, chunk_count, whole, crc = _TRAILER.unpack(trailer)
-    if (mark, chunk_count, whole) != (_TRAILER_MARK, count, end + _TRAILER.size):
+    mark, chunk_count, total_bytes, crc = _TRAILER.unpack(trailer)
+    if (mark, chunk_count, total_bytes) != (_TRAILER_MARK, count, end + _TRAILER.size):
         raise Damaged("the snapshot's trailer does not fit its chunks", path=path, offset=end)
     if zlib.crc32(trailer[:_TRAILER_CRC_AT], running) != crc:
         raise Damaged("the snapshot's checksum does not match", path=path, offset=end)

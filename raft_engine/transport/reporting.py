@@ -66,8 +66,8 @@ class Reporter:
     ) -> None:
         """Decode a frame and report its message.
 
-        A message for another incarnation is counted and dropped. A message that must not count is
-        dropped too.
+        A message for another incarnation is dropped, and added to `misaddressed_count`. If the filter
+        `counts` is given, a message for which it returns False is dropped too.
 
         Raises:
             TransportError: The frame is damaged, and the connection must be closed.
@@ -82,10 +82,11 @@ class Reporter:
             self.message_received(sender, message)
 
     def message_received(self, sender: PeerId, message: Message) -> None:
+        """Report a message. This repeats the code of `_hand_over` to save a call, because most reports are messages."""
         if self.events:
             try:
                 self.events.message_received(sender, message)
-            except Exception as error:  # noqa: BLE001 (as in `_hand_over`, spared here because most reports are messages)
+            except Exception as error:  # noqa: BLE001 (as in `_hand_over`)
                 self._failed(message, error)
 
     def peer_connected(self, peer: PeerId) -> None:

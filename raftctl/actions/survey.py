@@ -6,7 +6,7 @@ therefore counts as down only if it accepts no connection.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import call_all
@@ -27,17 +27,26 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
     urls = [url for url in dict.fromkeys(given) if url]
     answers = session.engine_at(urls).statuses_at(urls) if urls else {}
     statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
-    identified = {status.advertised.raft for status in statuses.values()}
+    reasons = _reasons_for_silence(addresses, answers, statuses)
+    timeout_s = session.settings.request_timeout_s
+    listening = call_all(lambda place: accepts_connections(place, timeout_s), list(reasons)) if reasons else []
+    unidentified = {place: reasons[place] for place, is_listening in zip(reasons, listening, strict=True) if is_listening}
+    return SignsOfLife(statuses, unidentified)
+
+
+def _reasons_for_silence(
+    addresses: Collection[Address], answers: Mapping[str, object], statuses: Mapping[str, NodeStatus]
+) -> dict[str, str]:
+    """Return why no status came, for the management URL and the raft address of each member that gave none.
+
+    A member has given a status if one came from its management URL, or if any status advertises its raft address.
+    """
+    advertised = {status.advertised.raft for status in statuses.values()}
     answered = {host_and_port(url) for url in statuses}
-    reasons: dict[str, str] = {}  # why no status came, for each address of a member that gave none
+    reasons: dict[str, str] = {}
     for address in addresses:
-        if host_and_port(address.management) in answered or (address.raft and address.raft in identified):
+        if host_and_port(address.management) in answered or (address.raft and address.raft in advertised):
             continue
         why = str(answers.get(address.management, "it has no management address"))
         reasons |= {place: why for place in (address.management, address.raft) if place}
-    timeout_s = session.settings.request_timeout_s
-    listening = call_all(lambda place: accepts_connections(place, timeout_s), list(reasons)) if reasons else []
-    unidentified = {
-        place: why for (place, why), is_listening in zip(reasons.items(), listening, strict=True) if is_listening
-    }
-    return SignsOfLife(statuses, unidentified)
+    return reasons

@@ -134,38 +134,52 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
         elif status.stopped and not status.cannot_start:  # the rule `alarms` has the fix that works
             start = Command("member start", status.node_id)
-            fix = Advice(start.automatic() if status.runtime_config.enable_elect else start)  # a start ends a drain
+            # A start ends a drain, so `doctor --fix` does not start a drained node.
+            fix = Advice(start.automatic() if status.runtime_config.enable_elect else start)
             yield Diagnosis(Severity.BAD, "its engine is stopped", fix, node=status.node_id)
 
 
 def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report a data directory whose incarnation is not the one that the membership names."""
     for status in facts.now.statuses:
-        incarnations = facts.now.membership.incarnations.get(status.node_id, ())
         if facts.now.is_new_incarnation(status):
-            which = f"{status.incarnation[:8]}, expected {incarnations[-1][:8]}"
-            evidence = f"its data directory is new (incarnation {which}), or its disk is not mounted"
-            fix: Hint = for_new_incarnation(facts.now, status.node_id)
-            if must_retire(facts.now, status):
-                evidence = f"its data directory is from an earlier incarnation ({which})"
-                fix = for_older_copy(facts.now, status.node_id)
-            # No leader would find the node at its new address.
-            if (old_address := facts.now.moved_from(status.node_id)) is not None:
-                evidence += f", and it advertises {status.advertised.raft} instead of {old_address}"
-                fix = _move_back(facts, facts.now.membership.nodes[status.node_id], status).under("first")
-            yield Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
+            yield _unexpected_incarnation(facts, status)
         elif not status.is_started and (facts.now.membership.configs or not facts.now.has_other_cluster):
-            fix = to_join(facts.now, status) if facts.now.membership.configs else to_begin(facts)
+            fix: Hint = to_join(facts.now, status) if facts.now.membership.configs else to_begin(facts)
             yield Diagnosis(Severity.WARN, f"is {status.bootstrap_state}", fix, node=status.node_id)
+
+
+def _unexpected_incarnation(facts: DoctorInput, status: NodeStatus) -> Diagnosis:
+    """Return the finding about a node whose data directory is new, or is from an earlier incarnation.
+
+    If the node has also moved, the address must be fixed first, because no leader would find the node.
+    """
+    observed = facts.now
+    node = status.node_id
+    expected = observed.membership.incarnations[node][-1]
+    which = f"{status.incarnation[:8]}, expected {expected[:8]}"
+    fix: Hint
+    if must_retire(observed, status):
+        evidence = f"its data directory is from an earlier incarnation ({which})"
+        fix = for_older_copy(observed, node)
+    else:
+        evidence = f"its data directory is new (incarnation {which}), or its disk is not mounted"
+        fix = for_new_incarnation(observed, node)
+    if (old_address := observed.moved_from(node)) is not None:
+        evidence += f", and it advertises {status.advertised.raft} instead of {old_address}"
+        fix = _move_back(facts, observed.membership.nodes[node], status).under("first")
+    return Diagnosis(Severity.BAD, evidence, fix, node=node)
 
 
 def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report nodes that answer raftctl but not the leader. Both polls must show the problem, because the
     leader needs a moment to reach a node that has just started.
 
-    Without a leader only an address mismatch can be detected. For the leader itself, too, only a mismatch can
-    be detected: the leader replicates from any address, but its followers need the right address for their
-    reads. An outdated management URL does not stop replication, but clients are redirected to that URL.
+    Also report nodes that advertise another address than the membership lists:
+
+    - Without a leader, a different raft address is the only sign of a broken link.
+    - A leader with a different raft address still replicates, but its followers cannot reach it for their reads.
+    - An outdated management URL does not stop replication, but clients are redirected to that URL.
     """
     observed = facts.now
     leader = observed.leader
@@ -364,17 +378,23 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
         off = [f"enable_{name}" for name in status.runtime_config.switched_off]
         # A drain is only a remark as long as another voter can start an election.
         if off == ["enable_elect"] and any(other != status.node_id for other in _campaigning(facts)):
-            evidence = "is drained, and will not start an election until it restarts"
-            fix = Advice("when the maintenance is over", Command("drain", status.node_id, undo=True))
-            if (reported := facts.settings.get(status.node_id)) and reported.settings.get("raft.enable_elect") is False:
-                evidence = "starts no election, because its node.toml has enable_elect = false"
-                restart = Command("rolling-restart", only=status.node_id)
-                fix = Advice("unless that is intended, remove the line, then", restart)
-            yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
+            yield _drained(facts, status.node_id)
         elif off:
             fix = Advice(Command("runtime-config set", *(f"{name}=on" for name in off), node=status.node_id))
             evidence = f"switched off: {', '.join(off)}"
             yield Diagnosis(Severity.WARN, evidence, fix, node=status.node_id)
+
+
+def _drained(facts: DoctorInput, node: int) -> Diagnosis:
+    """Return the finding about a node that starts no election, because of its node.toml or of `raftctl drain`."""
+    reported = facts.settings.get(node)
+    if reported and reported.settings.get("raft.enable_elect") is False:
+        evidence = "starts no election, because its node.toml has enable_elect = false"
+        fix = Advice("unless that is intended, remove the line, then", Command("rolling-restart", only=node))
+    else:
+        evidence = "is drained, and will not start an election until it restarts"
+        fix = Advice("when the maintenance is over", Command("drain", node, undo=True))
+    return Diagnosis(Severity.INFO, evidence, fix, node=node)
 
 
 def _campaigning(facts: DoctorInput) -> list[int]:
@@ -486,7 +506,10 @@ def _with_automatic_rebuild(advice: Advice, node: int, alarm: Alarm) -> Advice:
 
 
 def _has_damaged_vote(alarm: Alarm) -> bool:
-    """Return whether a node cannot start because its vote is damaged. Only then does its hint offer a recovery."""
+    """Return whether a node cannot start because its vote is damaged.
+
+    The alarm's code does not tell the cause. But only the hint for a damaged vote suggests `recover plan`.
+    """
     return alarm.code == "cannot_start" and any(command.path == "recover plan" for command in alarm.advice.commands)
 
 

@@ -133,9 +133,14 @@ def _quorum(observed: Observation) -> Check:
 
 
 def _members(observed: Observation) -> Check:
-    nameless = [node for node in observed.nodes if node.node_id is None]  # endpoints whose node id is unknown
-    absent = [f"node {node_id} {_why(observed, node_id, why)}" for node_id, why in observed.absences.items()]
-    absent += [f"{node.management} {_absence(node)}" for node in nameless if node.is_misplaced or not observed.knows_members]
+    """Check that every member is up.
+
+    An endpoint whose node id is unknown fails the check only if it is misplaced, or if the members are unknown too.
+    """
+    nameless = [node for node in observed.nodes if node.node_id is None]
+    absent = [f"node {node_id} {_member_absence(observed, node_id, why)}" for node_id, why in observed.absences.items()]
+    failing_endpoints = [node for node in nameless if node.is_misplaced or not observed.knows_members]
+    absent += [f"{node.management} {_endpoint_absence(node)}" for node in failing_endpoints]
     if absent:
         return _check("members", False, f"{listed(absent)}; {_outlook(observed)}")
     if not observed.quorum.voters and not observed.is_uninitialised:
@@ -160,14 +165,16 @@ def _outlook(observed: Observation) -> str:
     return "too few voters were polled to know whether writes are possible"
 
 
-def _why(observed: Observation, node_id: int, why: Absence) -> str:
+def _member_absence(observed: Observation, node_id: int, why: Absence) -> str:
+    """Return why a member is not up, as the text that follows its name."""
     if observed.answers_only_leader(node_id) and not observed.is_misplaced(node_id):
         return "is reachable from the leader, but not from here"
     report = observed.report(node_id)
     return report.silence if report is not None and report.is_misplaced else why
 
 
-def _absence(node: NodeReport) -> str:
+def _endpoint_absence(node: NodeReport) -> str:
+    """Return why an endpoint with an unknown node id gave no status, as the text that follows its URL."""
     if node.is_misplaced:
         return node.silence
     return Absence.UNKNOWN if node.is_unknown else Absence.SILENT
@@ -179,8 +186,8 @@ def _replication(observed: Observation) -> Check:
     """
     leader = observed.leader
     if leader is None:
-        is_followed = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
-        return _check("replication", False, f"unknown: {'the leader does not answer' if is_followed else 'no leader'}")
+        may_have_leader = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
+        return _check("replication", False, f"unknown: {'the leader does not answer' if may_have_leader else 'no leader'}")
     faults = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
     lags: list[int] = []
     for node_id, target in observed.targets.items():

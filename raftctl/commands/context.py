@@ -65,6 +65,7 @@ def show(session: Session, name: Annotated[str | None, argument("[NAME]", autoco
 
 
 def _holds_password(entry: ContextEntry) -> bool:
+    """Return whether the context's user is written as `NAME:PASSWORD`. With a password file, a colon is part of the name."""
     return ":" in (entry.user or "") and entry.password_file is None
 
 
@@ -77,9 +78,9 @@ def use(session: Session, name: ContextArgument) -> None:
             "plan", {"use": name, "changed": changed}, [f"would make {name} the current context"], names=[name]
         )
         return
-    for winner in ("ENDPOINT", "CONTEXT"):
-        if variable(winner) not in {None, name}:
-            session.output.warn(f"RAFTCTL_{winner} is set and takes precedence in this shell; run: unset RAFTCTL_{winner}")
+    for suffix in ("ENDPOINT", "CONTEXT"):
+        if variable(suffix) not in {None, name}:
+            session.output.warn(f"RAFTCTL_{suffix} is set and takes precedence in this shell; run: unset RAFTCTL_{suffix}")
     session.output.show(
         "context", {"name": name, "current": True, "changed": changed}, [f"current context: {name}"], names=[name]
     )
@@ -121,7 +122,7 @@ def add(
         manifest=str(path) if from_kubeadm else None,
         # Any other output format applies only to this command.
         output=flags.output.value if flags.output is OutputFormat.WIDE else None,
-        driver=drivers.get(None),
+        driver=drivers.get(None),  # the driver that was given for all nodes
         nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items() if node_id is not None},
     )
     current = add_context(name, entry, dry_run=flags.dry_run)
@@ -176,7 +177,7 @@ def _typed_connection(session: Session) -> ContextEntry:
 
 
 def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
-    """Return a context that connects to etcd as a command without any context does in this shell."""
+    """Return a context with the settings for etcd that the options and this shell's variables give."""
 
     def file(name: str) -> str | None:
         return absolute_file(settings.path(name), settings.where(name) or "")
@@ -187,6 +188,7 @@ def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
     user = _user_to_store(settings, session.flags.user or variable("USER") or settings.user_of_etcdctl)
     request_timeout = session.flags.request_timeout
     if settings.where("request_timeout") is None and settings.request_timeout_s > REQUEST_TIMEOUT_S:
+        # The longer timeout comes from etcdctl's variables.
         request_timeout = f"{settings.request_timeout_s:.0f}s"
     return ContextEntry(
         endpoints=settings.endpoints,
@@ -264,6 +266,7 @@ _DRIVER_HINTS: Final = {
 
 
 def _parse_driver(text: str, engine: Engine) -> tuple[int | None, str]:
+    """Return the node and the driver of `[NODE=]DRIVER`. The node is None if the driver is for all nodes."""
     node_id, equals, word = text.rpartition("=")
     node = id_in(node_id)
     if (equals and node is None) or word not in {"http", "ssh", "local", "manual"}:

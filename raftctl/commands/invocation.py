@@ -94,30 +94,33 @@ class Invocation:
 
 
 def _check_engine(session: Session, given: Sequence[str]) -> None:
-    """Refuse a command or an option that only the other engine has. A harmless option only gets a warning.
+    """Refuse a command that only etcd has, and check the options that only one engine has.
 
     `given` has the names of the options with a value.
 
     The engine is looked up only if it matters, because some commands must work without a valid context. For
-    the same reason, a command that etcd lacks is refused only when it asks for a client.
+    the same reason, a command that only raft_engine has is not refused here, but when it asks for a client.
     """
-    row = COMMANDS[session.command]
-    etcd = row.etcd or Works()
+    etcd = COMMANDS[session.command].etcd or Works()
     if etcd.instead_on_raft and session.settings.engine is not Engine.ETCD:
         raise CtlError("not_supported", "this command is for etcd clusters", hint=etcd.instead_on_raft)
     for name in given:
-        if name not in etcd.lacks and name not in etcd.adds:
-            continue
-        on_etcd = session.settings.engine is Engine.ETCD
-        option = unsupported_options(session.command, on_etcd=on_etcd).get(name)
-        if option is None:
-            continue
-        message = f"--{name.replace('_', '-')} does not work on {'etcd' if on_etcd else 'raft_engine'}"
-        if option.code is None:
-            session.output.warn(message, option.hint)
-            continue
-        error = CtlError(option.code, message, hint=option.hint)
-        if Needs.LOCK in row.needs:  # scripts read these fields in every error of a runbook
-            following = Advice(*error.hint.commands[:1]) or None
-            error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": following}
-        raise error
+        if name in etcd.lacks or name in etcd.adds:
+            _check_engine_has_option(session, name)
+
+
+def _check_engine_has_option(session: Session, name: str) -> None:
+    """Refuse an option that the cluster's engine does not have. A harmless option only gets a warning."""
+    on_etcd = session.settings.engine is Engine.ETCD
+    unsupported = unsupported_options(session.command, on_etcd=on_etcd).get(name)
+    if unsupported is None:
+        return
+    message = f"--{name.replace('_', '-')} does not work on {'etcd' if on_etcd else 'raft_engine'}"
+    if unsupported.code is None:
+        session.output.warn(message, unsupported.hint)
+        return
+    error = CtlError(unsupported.code, message, hint=unsupported.hint)
+    if Needs.LOCK in COMMANDS[session.command].needs:  # a runbook: scripts read these fields in each of its errors
+        first_command = Advice(*error.hint.commands[:1]) or None
+        error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": first_command}
+    raise error

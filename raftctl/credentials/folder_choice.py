@@ -40,12 +40,12 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
     """
     flags = settings.flags
     of_context = folder_beside(_authority(settings))
-    is_named = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
+    names_cluster = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
     path = path_of(str(directory or FOLDER), "--dir", code="usage")
     if directory is None and of_context is not None and of_context.resolve() != path.resolve():
         path = _choose_between(path, of_context, flags, may_be_absent=may_be_absent)
     folder = CertificateFolder(path, dry_run=flags.dry_run)
-    if is_named and (folder.files() or folder.tokens_file.exists()):
+    if names_cluster and (folder.files() or folder.tokens_file.exists()):
         _check_belongs(folder, settings, is_typed=directory is not None)
     return folder
 
@@ -65,13 +65,18 @@ def _choose_between(local: Path, of_context: Path, flags: Flags, *, may_be_absen
 
 
 def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: bool) -> None:
-    """Refuse another cluster's directory. Lack of evidence only warns, because a script may add its context last."""
+    """Refuse a directory if something shows that it belongs to another cluster.
+
+    If nothing shows whose directory it is, only warn, because a script may issue certificates before it adds
+    the cluster's context. Such a directory is trusted without a warning if it `is_typed` after `--dir`.
+    """
     belongs = _belongs(folder, settings)
-    if belongs or (belongs is None and is_typed):  # without evidence, a directory from --dir is trusted
+    is_unknown = belongs is None
+    if belongs or (is_unknown and is_typed):
         return
     named = f"context {settings.context_name}" if settings.context_name else "these endpoints"
     hint = "pass that cluster's directory with --dir"
-    why = "it has another CA" if belongs is False else _sign_of_other_cluster(folder, settings)
+    why = _sign_of_other_cluster(folder, settings) if is_unknown else "it has another CA"
     if why:
         message = f"{folder.path} does not belong to the cluster of {named}: {why}"
         raise CtlError("other_cluster", message, unchanged=True, hint=hint)
@@ -80,7 +85,7 @@ def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: b
 
 def _sign_of_other_cluster(folder: CertificateFolder, settings: Settings) -> str:
     """Return what shows that a directory is for another cluster although no CA can be compared, or ""."""
-    if folder.machines and reported_name(settings):
+    if folder.machines and reported_name(settings):  # `_belongs` has found that this name does not fit the domain
         return f"its machines are for cluster {folder.domain}"
     endpoints: set[object] = set()
     with suppress(CtlError):
@@ -111,8 +116,10 @@ def reported_name(settings: Settings) -> str:
 
 
 def _authority(settings: Settings) -> Path | None:
-    """Return the CA file of the cluster. The context's own file comes first, as a variable may be meant for
-    another cluster. The files of etcd are never changed, although they have the same names.
+    """Return the CA file of the cluster, or None if there is none or the cluster runs etcd.
+
+    The context's own file comes first, as a variable may be meant for another cluster. The files of etcd have
+    the same names as ours, but raftctl must never change them.
     """
     with suppress(CtlError):
         if settings.engine is not Engine.ETCD:

@@ -35,18 +35,23 @@ def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Ta
 
 
 def _usage_rows(observed: Observation, usage: Sequence[PrefixUsage], *, wide: bool) -> Iterator[list[str]]:
-    read = [one for one in usage if one.size_bytes is not None]
-    # The prefixes whose size was not read come last in `usage`.
-    shown = len(read) if wide else _PREFIXES
-    yield from (_usage_row(printable(one.prefix), [one]) for one in read[:shown])
-    if others := read[shown:]:
-        yield _usage_row(f"{len(others):,} more (-o wide lists them)", others)
-    if unread := usage[len(read) :]:
-        yield _usage_row("not read in time (use --timeout 5m)", unread)
+    """Yield a row for each of the first prefixes, and rows that sum up the others.
+
+    If every size is exact, the last row shows the part of the database that no prefix accounts for.
+    """
+    measured = [one for one in usage if one.size_bytes is not None]
+    unmeasured = usage[len(measured) :]  # they come last in `usage`
+    shown_count = len(measured) if wide else _PREFIXES
+    for prefix in measured[:shown_count]:
+        yield _usage_row(printable(prefix.prefix), [prefix])
+    if hidden := measured[shown_count:]:
+        yield _usage_row(f"{len(hidden):,} more (-o wide lists them)", hidden)
+    if unmeasured:
+        yield _usage_row("not read in time (use --timeout 5m)", unmeasured)
     elif all(one.exact for one in usage):
         in_use = min(status.etcd.in_use_bytes for status in observed.statuses if status.etcd is not None)
-        rest = max(0, in_use - sum(one.size_bytes or 0 for one in usage))
-        yield ["old revisions and overhead", "", human_bytes(rest)]
+        overhead = max(0, in_use - sum(one.size_bytes or 0 for one in usage))
+        yield ["old revisions and overhead", "", human_bytes(overhead)]
 
 
 def _usage_row(name: str, prefixes: Sequence[PrefixUsage]) -> list[str]:

@@ -151,7 +151,7 @@ def describe(
     report["state_machine"], problems = state_machine
     has_data = inspection.state_machine(report["state_machine"], problems)
     for snapshot in report["snapshots"] or ():
-        if snapshot["is_point"] and not has_data:
+        if snapshot["is_point"] and not has_data:  # a point's data is in the state machine
             snapshot["is_whole"] = False
     report["unverified"] = []
     if report["state_machine"] is None:
@@ -396,6 +396,7 @@ class _Inspection:
         covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
         if self._log is None or purged.index <= covered:
             return reports
+        # No snapshot covers the purged entries. The spare point in the log's directory may stand in for one.
         point = read_spare_point(self._path, self._files, self._log)
         is_unreadable = len(reports) < len(paths)
         if point is not None and has_state_files(self._path, self._files) and not is_unreadable:
@@ -417,51 +418,75 @@ class _Inspection:
             lacks that data too.
         """
         point = self._point()
-        is_trusted = self._is_trusted(report or {}, point)
+        # A point has no data of its own, so it cannot rebuild a damaged state machine.
+        damage_kind = None if point is None else Kind.LOST_ENTRIES
+        is_trusted = self._check_trusted(report or {}, damage_kind)
         if report is not None:
             report["is_salvageable"] = is_trusted and "applied" in report
         applied = log_id_in((report or {}).get("applied"))
         for problem in problems:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
-            self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
-        has_data = point is None or (is_trusted and not problems)
-        # `applied` is unknown for the files of an application, and may be outdated if the node is running.
-        is_applied_known = report is not None or not self.application_files()
-        is_comparable = has_data and is_applied_known
-        if point is not None and is_comparable and applied < point and holder_of(self._path) is None:
-            self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
-            has_data = False
+            self._problem(error, Part.STATE_MACHINE, damage_kind)
+        is_intact = is_trusted and not problems
+        is_applied_known = report is not None or not self.application_files()  # an application's files are not read
+        if point is None:
+            has_data = True
+        elif is_intact and is_applied_known:
+            has_data = self._check_reaches_point(applied, point)
+        else:
+            has_data = is_intact
         self._check_continued(applied)
         return has_data
 
-    def _is_trusted(self, report: Report, point: LogId | None) -> bool:
+    def _check_reaches_point(self, applied: LogId, point: LogId) -> bool:
+        """Add a problem and return False if the state machine is older than the point.
+
+        A running node passes the check, because it may have applied more entries since `applied` was read.
+        """
+        if applied < point and holder_of(self._path) is None:
+            self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+            return False
+        return True
+
+    def _check_trusted(self, report: Report, damage_kind: Kind | None) -> bool:
         """Return whether the state machine's data may be used where its checksums match.
 
         It may not if it belongs to another cluster, or was found to differ from that of the other nodes.
-        The findings are added to the problems and notes, and the report of foreign data loses its `applied`.
+        The findings are added to the problems and notes.
         """
         directory = self._path / STATE_MACHINE_DIRECTORY
-        identity = self.found_identity
         note = read_state_note(directory)
-        cluster_id = report.get("cluster_id", "")
         if note.reason:
             self.notes.append(f"the running node has found damage in its state machine: {note.reason}")
         if note.is_copy:
             self.notes.append(
                 "the state machine was copied from a running node and not yet compared with the other voters: it may hold old values"
             )
-        is_foreign = identity is not None and cluster_id and identity.cluster_id not in {"", cluster_id}
-        if is_foreign and self._is_unknown_member():
-            message = f"the identity belongs to another cluster than the data, which belongs to cluster {cluster_id[:8]}"
-            self._problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
-        elif is_foreign:
-            del report["applied"]  # that entry belongs to another cluster's history
-            error = Damaged(f"the state machine holds the data of cluster {cluster_id[:8]}", path=str(directory))
-            self._problem(error, Part.STATE_MACHINE, None if point is None else Kind.LOST_ENTRIES)
+        if not self._check_cluster_of_data(report, damage_kind):
             return False
         if note.differs:
             self._problem(Damaged(note.differs, path=str(directory / DAMAGE_FILE)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
         return not note.differs
+
+    def _check_cluster_of_data(self, report: Report, damage_kind: Kind | None) -> bool:
+        """Add a problem if the state machine and the identity name different clusters. Return False if the
+        state machine is the foreign part.
+
+        If the log and the snapshot do not know the identity's node either, the identity is the foreign part.
+        """
+        identity = self.found_identity
+        cluster_id = report.get("cluster_id", "")
+        if identity is None or not cluster_id or identity.cluster_id in {"", cluster_id}:
+            return True
+        if self._is_unknown_member():
+            message = f"the identity belongs to another cluster than the data, which belongs to cluster {cluster_id[:8]}"
+            self._problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
+            return True
+        del report["applied"]  # that entry belongs to another cluster's history
+        directory = self._path / STATE_MACHINE_DIRECTORY
+        error = Damaged(f"the state machine holds the data of cluster {cluster_id[:8]}", path=str(directory))
+        self._problem(error, Part.STATE_MACHINE, damage_kind)
+        return False
 
     def _is_unknown_member(self) -> bool:
         """Return whether the log and the snapshot name members, but never the node of the identity."""
@@ -556,7 +581,7 @@ class _Inspection:
             self._problem(error, Part.LOG)
 
     def _check_never_created(self, directory: Path) -> None:
-        """Report the loss of a missing log. Only a node that has acknowledged nothing may lack a log."""
+        """Report a missing log as a loss. Only a node that has acknowledged nothing may lack a log."""
         identity = self.found_identity
         if self._is_retired or (identity is not None and not identity.log_created):
             return

@@ -1,8 +1,12 @@
 """rolling-restart --reboot: reboots the machines one at a time, through the driver `ssh`.
 
-A reboot may begin long after it was requested, and a service may restart without one. So only a new boot id of the
-kernel counts. The service is stopped first: while a reboot is pending, the node is down, and the rules of every
-other run keep the remaining voters up. For the same reason, a reboot that does not come is not rolled back.
+A machine counts as rebooted only when its kernel has a new boot id. Watching the node would not prove a reboot,
+because a service may restart without one.
+
+A reboot may begin long after it was requested. If the node ran meanwhile, another run could count on it and stop a
+second voter. So the service is stopped before the request, and the rules of every other run see that the node is
+down. For the same reason, the node stays stopped if the reboot does not come in time.
+
 Source: random(4) (boot_id).
 """
 

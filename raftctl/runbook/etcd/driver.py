@@ -4,6 +4,9 @@ static pod of this machine, or by asking a person.
 The driver's *verbs* are `check`, `stop`, `wipe`, `load`, `restore` and `start`. A *report* is what the commands of
 `check` and `stop` print about the member's machine (`machine_report.py`).
 
+A person has to act (`Machine.asks`) with the driver `manual`, and also for a static pod whose commands raftctl
+can only print (`Machine.is_typed`).
+
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
 are observed at the member's addresses, and a member that answers with the wrong identity is stopped.
 """
@@ -20,7 +23,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from raftctl.advice import Advice
-from raftctl.client.etcd.messages import Place
+from raftctl.client.etcd.messages import Member, Place
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.listening import accepts_connections
 from raftctl.errors import CtlError, usage
@@ -138,37 +141,41 @@ class MemberDriver:
         """Check the rules of the step, stop the member, and return when it is stopped.
 
         Args:
-            is_first: This is the run's first stop of the member. Commands of the context may reach another
-                member by mistake, so the other members are then watched, and one that went down is started
-                again. After a later stop, such a start would not be safe. The other drivers need no such
-                watch, because they identify the member before they act.
+            is_first: This is the run's first stop of the member. With the driver `command`, a mistake in the
+                context may stop another member instead. So the first stop watches the other members, and starts
+                any that went down. After a later stop, such a start would not be safe. The other drivers need
+                no watch, because they identify the member before they act.
         """
         run = self._run
         machine = self.machine
         run.guard()
         members = run.session.etcd.listed_members()
-
-        def start(node: int) -> None:
-            """Start a member again after the stop has hit the wrong member."""
-            values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
-            if node != machine.node:
-                other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
-                self._run_verb(other, "start", values)
-            elif self._report is None or self._report.name != machine.place.name:
-                # Unless the report shows the right machine, this member's commands may be those of the stopped one.
-                self._run_verb(machine, "start", values)
-
         request = f"stop the process of {machine}, and keep it stopped"
         if is_first and machine.driver == "command":
-            with sparing_others(run, machine.node, start) as check_others:
+            with sparing_others(run, machine.node, partial(self._undo_wrong_stop, members)) as check_others:
                 self._stop(request, check_others, guarded=machine.asks)
         else:
             self._stop(request, guarded=machine.asks)
 
+    def _undo_wrong_stop(self, members: Mapping[int, Member], node: int) -> None:
+        """Run the `start` command of `node`, to bring back another member that this member's `stop` has hit.
+
+        `node` is that other member, or else this member: if its `stop` reaches the wrong machine, its `start` may
+        do so too. That attempt is skipped if the report shows that the commands reach the right machine.
+        """
+        machine = self.machine
+        values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
+        if node != machine.node:
+            other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
+            self._run_verb(other, "start", values)
+        elif self._report is None or self._report.name != machine.place.name:
+            self._run_verb(machine, "start", values)
+
     def _stop(self, request: str, check_others: Callable[[], None] = lambda: None, *, guarded: bool) -> None:
         """Stop the member, and wait until it neither answers nor accepts connections.
 
-        Both are checked because a hanging member does not answer, but still accepts connections.
+        Both are checked because a hanging member does not answer, but still accepts connections. If the
+        wait is `guarded`, the rules of the step are checked during it, as a person may act at any moment.
         """
         place = self.machine.place
 
@@ -184,8 +191,9 @@ class MemberDriver:
     def answers(self, member_id: str) -> bool:
         """Return whether the member answers under this id. Stop the member if it answers with the wrong identity.
 
-        The initial member of a cluster gets the same ids again when it starts empty, so ids alone are no
-        proof. A leader that has committed less than the cluster had before the run must have started empty.
+        The right ids are not enough, because the initial member of a cluster gets the same ids again when it
+        starts empty. Such a member is recognised by leading with fewer committed entries than the cluster had
+        before the run.
 
         Raises:
             CtlError: `needs_attention` if the member has answered under a wrong id, or with an empty store.
@@ -321,7 +329,7 @@ class MemberDriver:
             self._local.stop()
         elif verb == "wipe":
             self._show(self._local.wipe())
-        elif not self.machine.listens():  # a run that was killed may have started it
+        elif not self.machine.listens():  # the verb is `start`, which a killed run may have carried out already
             self._show(f"$ {self._local.start(values['initial_cluster'])}")
 
     def _run_verb(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
