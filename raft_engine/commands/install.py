@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
     except InstallError as error:
         return _refuse(options, str(error))
     if "tokens" in files:
-        report.problems += _undecided(report.clients, files["tokens"])
+        report.problems += _clients_still_valid(report.clients, files["tokens"])
     if options.output == "json":
         print(_as_json(report, dry_run=options.dry_run))
     else:
@@ -113,7 +113,7 @@ def _as_text(report: Report, *, dry_run: bool) -> str:
     return "\n".join(lines)
 
 
-def _undecided(installed: list[str], sent: str) -> list[str]:
+def _clients_still_valid(installed: list[str], sent: str) -> list[str]:
     """Return a sentence for each client that stays on the machine, although the directory's tokens file lacks it."""
     from raft_engine.common.installer.clients import REVOKED, label_of, unknown_to
 

@@ -3,7 +3,6 @@ which nodes and raftctl read.
 
 The key `raftctl/lock` holds a `Holder` as a JSON object. The key is deleted at the end of the run,
 unless the run needs attention. A value that is not such an object counts as an expired lock.
-`Stage.goal` is a SHA-256, and `RunProgress.facts` has the journal's facts without command lines.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class RunProgress(msgspec.Struct):
             case "undoing":
                 self.undoing = True
             case "no_way_back":
-                self.undoing = False
+                self.undoing = False  # a rollback is no longer possible, so the run can only go forward
             case _:
                 pass  # records for people only
 
@@ -61,9 +60,10 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         what: The run's name for people.
         command: What to type to finish the run.
-        goal: A digest of the run's parameters, which may hold secrets.
+        goal: The SHA-256 of the run's parameters, which may hold secrets.
         titles: The titles of all steps, by name and in order.
         nodes: The nodes that the run is working on.
+        progress: What the run has done so far. Its facts leave out the journal's command lines.
         drivers: The driver of each step that uses one, by the step's name.
     """
 
@@ -121,7 +121,8 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
         stage = self.stage
         if stage is None or stage.cluster_id != cluster_id or not stage.titles:
             return None
-        step = max((number for number, name in enumerate(stage.titles, 1) if name in stage.progress.begun), default=1)
+        begun_numbers = [number for number, name in enumerate(stage.titles, 1) if name in stage.progress.begun]
+        step = max(begun_numbers, default=1)
         title = list(stage.titles.values())[step - 1]
         running = self.left_s(now) > 0
         operator = f"{self.operator}@{self.host}"

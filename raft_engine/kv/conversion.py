@@ -1,10 +1,10 @@
 """Converts a database of format 1 into a new file with page checksums, while the store stays in use.
 
 A thread checks the structure of the old file, and then copies its verified rows in the order of
-their keys. The writing thread passes on each layer that it commits, and the changes to keys that are
-already copied are repeated in the new file. At the end the writing thread adds the last changes and
-compares the counts. Nothing uses the new file before it is durable and renamed, so a crash only
-leaves a file to delete.
+their keys. The writing thread passes on each batch of changes (a *layer*) that it commits, and the
+changes to keys that are already copied are repeated in the new file. At the end the writing thread
+adds the last changes and compares the counts. Nothing uses the new file before it is durable and
+renamed, so a crash only leaves a file to delete.
 Source: docs/internals/design.md.
 """
 

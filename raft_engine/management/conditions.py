@@ -18,6 +18,7 @@ from raft_engine.management.request_response import Fields
 from raft_engine.types.outcomes import RefusalCode
 
 _ELEMENT: Final = re.compile(rb'[ \t,]*(?:(W/)?"([\x21\x23-\x7e\x80-\xff]*)"|([0-9a-f][0-9a-f-]*))[ \t]*(?:,|$)')
+"""One tag of a list, up to its comma. The groups are the mark of a weak tag, a quoted tag, and a tag without quotes."""
 
 
 class Tags(msgspec.Struct, frozen=True):
@@ -63,6 +64,7 @@ class Preconditions(msgspec.Struct, frozen=True):
             return Condition(absent=True)
         if unwanted is None and wanted is not None and len(wanted.strong) == 1:
             [tag] = wanted.strong
+            # A number with fewer digits than the greatest revision is certain to be in range.
             if tag.isdigit() and len(tag) < len(str(REVISION_MAX)):
                 return Condition(revision=int(tag))
         return None
@@ -82,14 +84,17 @@ def read_preconditions(fields: Fields) -> Preconditions | None:
 def check_untagged(fields: Fields, method: str) -> None:
     """Check the preconditions for an existing resource without a tag.
 
+    Such a resource is matched as if its tag were empty, so `If-Match: *` holds. `If-None-Match: *` requires that
+    the resource does not exist, so it fails, except for GET and HEAD, which ignore it.
+
     Raises:
         ProblemError: A precondition does not hold. Nothing is changed.
     """
     wanted = read_preconditions(fields)
     if wanted is None:
         return
-    is_for_absent = wanted.if_none_match is not None and wanted.if_none_match.is_any and method not in {"GET", "HEAD"}
-    if is_for_absent or not wanted.match(b""):
+    requires_absence = wanted.if_none_match is not None and wanted.if_none_match.is_any and method not in {"GET", "HEAD"}
+    if requires_absence or not wanted.match(b""):
         detail = "this resource has no entity tag"
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, hint="use `expect` for conditions")
 

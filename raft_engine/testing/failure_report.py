@@ -63,7 +63,8 @@ class FailureReport:
             *_labelled("what was seen", failure.seen),
             *_labelled("when", f"{failure.at_ms:.1f} ms from the start, {failure.phase}"),
             "",
-            *self._schedule(),
+            *self._search_lines(),
+            *self._fault_lines(),
             "",
             "last steps (L leads, C campaigns, | follows or learns, . is down; T4.17: entry 17, of term 4)",
             self.chart,
@@ -73,26 +74,29 @@ class FailureReport:
             lines += ["", "to run exactly this again:", f"  {self.command}"]
         return "\n".join(lines)
 
-    def _schedule(self) -> list[str]:
+    def _search_lines(self) -> list[str]:
+        """Return the size of the shortest failing schedule, and how the search for it went."""
         minimised = self.minimised
+        size = f"schedule        {_size(minimised.failure, minimised.schedule)}"
+        if not minimised.trials:
+            return [f"{size}, no shorter one was looked for"]
+        sizes = f"{size} (at first {_size(self.first, self.schedule)})"
+        tried = f"                {minimised.trials} shorter ones tried in {minimised.took_s:.0f} s"
+        if not minimised.failure.serials:
+            return [sizes, tried]
+        if minimised.is_minimal:
+            return [sizes, f"{tried}: each of them is needed"]
+        return [sizes, f"{tried}: the search timed out before it had tried leaving out each fault"]
+
+    def _fault_lines(self) -> list[str]:
+        """Return a table of the last faults of the shortest failing schedule."""
         failure = self.minimised.failure
-        head = f"schedule        {_size(failure, minimised.schedule)}"
-        if minimised.trials:
-            proof = (
-                "each of them is needed"
-                if minimised.is_minimal
-                else "the search timed out before it had tried leaving out each fault"
-            )
-            head += f" (at first {_size(self.first, self.schedule)})"
-            tried = f"                {minimised.trials} shorter ones tried in {minimised.took_s:.0f} s"
-            lines = [head, f"{tried}: {proof}" if failure.serials else tried]
-        else:
-            lines = [f"{head}, no shorter one was looked for"]
         if not failure.happened:
-            return [*lines, "                it fails without any fault"]
-        lines.append(f"{'at ms':>10}  {'serial':>10}  fault")
+            return ["                it fails without any fault"]
+        lines = [f"{'at ms':>10}  {'serial':>10}  fault"]
         for fault in failure.happened[-FAULTS_LISTED:]:
-            lines.append(f"{fault.at:10.1f}  {fault.serial:10}  {textwrap.shorten(event_text.fault(fault), WIDTH - 24)}")
+            text = textwrap.shorten(event_text.fault(fault), WIDTH - 24)
+            lines.append(f"{fault.at:10.1f}  {fault.serial:10}  {text}")
         if len(failure.happened) > FAULTS_LISTED:
             lines.append(f"            ({len(failure.happened) - FAULTS_LISTED} earlier ones are not shown)")
         return lines

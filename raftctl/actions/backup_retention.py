@@ -42,7 +42,7 @@ class Retention(NamedTuple):
     ) -> list[Path]:
         """Return the files that no rule keeps.
 
-        The new backup always stays, and so does the latest backup that holds every acknowledged write.
+        The new backup always stays, and so does the latest intact one that was saved without `--stale`.
         A damaged file does not count towards the number to keep.
 
         Args:
@@ -52,40 +52,70 @@ class Retention(NamedTuple):
             is_intact: Verifies a file. It is only called if something could be deleted.
         """
         recent = {each.path for each in self._recent(stored, saved, now)}
-        if not self.is_limited or len(stored) <= (self.latest or 0) or len(recent) == len(stored):
+        keep_count = self.latest or 0
+        if not self.is_limited or len(stored) <= keep_count or len(recent) == len(stored):
             return []
 
-        def latest(candidates: Sequence[Stored], count: int) -> Iterator[Path]:
-            """Yield the files from the latest backwards, until `count` of them were intact."""
-            intact = 0
-            for each in reversed(candidates):
-                if intact == count:
-                    return
-                yield each.path
-                if each.path == saved or is_intact(each.path):
-                    intact += 1
-
-        current = [each for each in stored if each.about.current]
-        kept = {saved, *recent, *latest(stored, self.latest or 0), *latest(current, 1)}
+        saved_without_stale = [each for each in stored if each.about.current]
+        kept = {saved, *recent}
+        kept.update(_newest_until_intact(stored, keep_count, saved, is_intact))
+        kept.update(_newest_until_intact(saved_without_stale, 1, saved, is_intact))
         return [each.path for each in stored if each.path not in kept]
 
     def _recent(self, stored: Sequence[Stored], saved: Path, now: dt.datetime) -> Sequence[Stored]:
         """Return the first backup that is young enough or of unknown age, and all later ones."""
         if self.within_s is None:
             return []
-        dates = [_time(each.about.taken_at) for each in stored]
-        # If this machine's clock is ahead, it must not make all other backups look old.
-        for each, date in zip(stored, dates, strict=True):
-            if each.path == saved and date is not None:
-                now = min(now, date)
-        first_recent = len(stored)
-        effective_date = now
-        for position, date in reversed(list(enumerate(dates))):
-            if date is not None and date <= now:  # a backup dated in the future takes the date of the next one
-                effective_date = date
-            if date is None or (now - effective_date).total_seconds() <= self.within_s:
-                first_recent = position
-        return stored[first_recent:]
+        ages_s = _ages_s(stored, _trusted_now(stored, saved, now))
+        for position, age_s in enumerate(ages_s):
+            if age_s is None or age_s <= self.within_s:
+                return stored[position:]
+        return []
+
+
+def _newest_until_intact(
+    candidates: Sequence[Stored], count: int, saved: Path, is_intact: Callable[[Path], bool]
+) -> Iterator[Path]:
+    """Yield the files from the newest backwards, damaged ones included, until `count` of them were intact.
+
+    The new backup, `saved`, counts as intact without being read again.
+    """
+    intact = 0
+    for each in reversed(candidates):
+        if intact == count:
+            return
+        yield each.path
+        if each.path == saved or is_intact(each.path):
+            intact += 1
+
+
+def _trusted_now(stored: Sequence[Stored], saved: Path, now: dt.datetime) -> dt.datetime:
+    """Return the time from which ages are measured: `now`, or the date of the new backup if that is earlier.
+
+    If this machine's clock is ahead, it must not make all other backups look old.
+    """
+    for each in stored:
+        if each.path == saved and (date := _time(each.about.taken_at)) is not None:
+            now = min(now, date)
+    return now
+
+
+def _ages_s(stored: Sequence[Stored], now: dt.datetime) -> list[float | None]:
+    """Return the age of each backup, or None if its date cannot be read.
+
+    A backup that is dated in the future has the age of the next backup with a plausible date, or 0 if none follows.
+    """
+    newest_first: list[float | None] = []
+    plausible_date = now
+    for each in reversed(stored):
+        date = _time(each.about.taken_at)
+        if date is None:
+            newest_first.append(None)
+            continue
+        if date <= now:
+            plausible_date = date
+        newest_first.append((now - plausible_date).total_seconds())
+    return newest_first[::-1]
 
 
 def _time(text: str) -> dt.datetime | None:

@@ -211,20 +211,14 @@ class Saver:
             CtlError: No node can make the backup, the download fails, or the file cannot be written.
         """
         observed = self._session.observe_with_leader()
-        begun = self._resume_or_clean_up(target, observed)
-        is_resumed = begun is not None
-        while True:
-            if begun is None:
-                source = self._make(observed)
-                begun = self._start_part_file(target, source), source
-            part, source = begun
-            done = self._complete(part, source, is_resumed=is_resumed)
-            if done is not None:
-                break
-            begun = None
+        unfinished = self._resume_or_clean_up(target, observed)
+        is_resumed = unfinished is not None
+        part, source = unfinished or self._begin_download(target, observed)
+        while (completed := self._complete(part, source, is_resumed=is_resumed)) is None:
             is_resumed = False
             observed = self._session.observe()
-        summary, final = done
+            part, source = self._begin_download(target, observed)
+        summary, final = completed
         self._drop(source)
         about = summary.about
         leader = observed.leader
@@ -245,8 +239,17 @@ class Saver:
             up_to_date=about.current and has_all,
         )
 
+    def _begin_download(self, target: Target, observed: Observation) -> tuple[PartFile, Source]:
+        """Have a node make a new backup, and write its first part to a new unfinished file."""
+        source = self._make(observed)
+        return self._start_part_file(target, source), source
+
     def _complete(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
-        """Download the rest, verify the file and give it its final name. Return None to start over."""
+        """Download the rest, verify the file and give it its final name.
+
+        Return the summary and that name. If the node has failed, or a resumed file turns out to be damaged, remove
+        the file and return None, so that the caller starts over.
+        """
         try:
             part.need(source.first.size_bytes)
             summary = self._fetch(source, str(part.path), part.pieces(), part.size, part.append)
@@ -387,11 +390,12 @@ class Saver:
             except CtlError as error:
                 if error.code in _NODE_FAILED:
                     self._note_failure(node, error)
-                elif error.code not in _NO_QUORUM:
+                elif error.code in _NO_QUORUM:
+                    if time.monotonic() >= gives_up_at:
+                        hint = "to save the data of one node without a quorum, add --stale"
+                        raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
+                else:
                     raise
-                elif time.monotonic() >= gives_up_at:
-                    hint = "to save the data of one node without a quorum, add --stale"
-                    raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
                 # `_choose_node` waits for a busy node. After any other error, pause here.
                 if error.code != "busy" and not self._session.deadline.again(every_s=0.5):
                     raise
@@ -450,6 +454,7 @@ class Saver:
         self._failed[node] = error
 
     def _made_by(self, node: int) -> Source:
+        """Ask this node to make a backup, and wait for its first part."""
         client = self._session.engine
         deadline = self._session.deadline
         begun = client.begin_backup(
@@ -483,21 +488,21 @@ class Saver:
         Raises:
             CtlError: `damaged`, or the download failed.
         """
-        last = source.first  # the latest part; only the final part is sure to carry the checksum
+        latest_part = source.first  # only the final part is sure to carry the checksum
 
         def rest() -> Iterator[bytes]:
-            nonlocal last
-            done = size
+            nonlocal latest_part
+            fetched_bytes = size
             for part in self._rest(source, size):
-                last = part
-                take(last.data)
-                done += len(last.data)
-                bar.update(done, max(done, last.size_bytes), "bytes")
-                yield last.data
+                latest_part = part
+                take(part.data)
+                fetched_bytes += len(part.data)
+                bar.update(fetched_bytes, max(fetched_bytes, part.size_bytes), "bytes")
+                yield part.data
 
-        with self._session.output.progress("saving", hidden=last.size_bytes < _SHOWN_FROM_BYTES) as bar:
+        with self._session.output.progress("saving", hidden=latest_part.size_bytes < _SHOWN_FROM_BYTES) as bar:
             summary = BackupFile(_Arriving(chain(held, rest())), name).read_to_the_end()
-        if summary.sha256 != last.sha256:
+        if summary.sha256 != latest_part.sha256:
             message = f"the checksum of {name} differs from the one that node {source.node} reports"
             raise CtlError("damaged", message, hint="repeat the command")
         return summary
@@ -596,8 +601,8 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
             session.client.kv_put(RECORD_KEY, value, revision=revision, create=revision is None, request_id=request_id)
         except CtlError as error:
             why = error.message
-            may_pass = error.is_transient or error.code == "precondition_failed"
-            if not may_pass or not session.deadline.again(every_s=0.5):
+            is_worth_retrying = error.is_transient or error.code == "precondition_failed"
+            if not is_worth_retrying or not session.deadline.again(every_s=0.5):
                 break
         else:
             session.changes.seen()

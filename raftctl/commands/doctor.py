@@ -217,7 +217,9 @@ def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[s
     found = {}
     for node in observed.membership.nodes:
         with suppress(CtlError):
-            found[node] = utc(certificates_in(folder.certificate(f"node-{node}"))[0].not_before), folder.key(f"node-{node}")
+            name = f"node-{node}"
+            certificate = certificates_in(folder.certificate(name))[0]
+            found[node] = utc(certificate.not_before), folder.key(name)
     return found
 
 

@@ -90,7 +90,8 @@ def write(
 def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]], *, replaces: bool) -> None:
     """Write every file under a temporary name, then call `first`, then give the files their names.
 
-    Signals are deferred from the first call on, so that Ctrl-C cannot leave only some of the files replaced.
+    Signals are deferred once the temporary files are written, so that Ctrl-C cannot leave only some of the files
+    replaced.
     """
     drafts = [(file.path.with_name(f".{file.path.name}.{os.getpid()}"), file) for file in files]
     new_directories = {file.path.parent for file in files if not os.path.lexists(file.path.parent)}

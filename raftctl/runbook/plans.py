@@ -36,13 +36,19 @@ def sentences(steps: Sequence[Step], *, undo: bool) -> list[str]:
 def may_refuse(run: Run, observed: Observation, step: Step) -> bool:
     """Return whether the rules of a run's next step may refuse to resume the run.
 
-    A run that keeps a node stopped is never refused. The cluster may need that node, and only the rollback
-    that follows a failed rule starts the node.
+    They may not if the run keeps a node stopped, because a refusal would leave that node down although the cluster
+    may need it. Such a run resumes, the rule fails at its step, and the rollback starts the node. Nor may they
+    refuse a run that is being rolled back.
     """
     if run.progress.undoing:
         return False
+    return not _may_keep_a_node_stopped(run, observed, step)
+
+
+def _may_keep_a_node_stopped(run: Run, observed: Observation, step: Step) -> bool:
+    """Return whether the run has begun a step that uses a driver, and a node of `step` is not running."""
     has_used_driver = any(one.driver and run.has_begun(one.name) for one in run.runbook.steps())
-    return not has_used_driver or all(observed.runs(node) for node in run.nodes_of(step))
+    return has_used_driver and not all(observed.runs(node) for node in run.nodes_of(step))
 
 
 def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
@@ -53,26 +59,44 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
     """
     steps = steps_left(run, undo=undo)
     observed = run.client.observe()
-    findings: dict[str, Finding] = {}
-    for step in steps:
-        if not undo and step is steps[0] and may_refuse(run, observed, step):
-            found = run.judge(step.rules) if step.rules is not None else []
-        else:
-            found = _as_warnings(run, observed, step.undo_rules if undo else step.rules)
-        for one in found:
-            findings.setdefault(one.rule, one)
+    findings = _findings_to_undo(run, observed, steps) if undo else _findings_to_resume(run, observed, steps)
     why_final = run.runbook.why_final(run)
     if undo and why_final:
-        steps = []
+        steps = []  # the run can no longer be rolled back
     return Plan(
         cluster=run.runbook.state.cluster or observed.cluster,
         what=what,
-        findings=[*findings.values()],
+        findings=_first_of_each_rule(findings),
         steps=sentences(steps, undo=undo),
         notes=_notes(why_final, undo=undo),
         tier=tier,
         node=run.runbook.node,
     )
+
+
+def _findings_to_resume(run: Run, observed: Observation, steps: Sequence[Step]) -> list[Finding]:
+    """Return the findings of the remaining steps, in their order. Only those of the next step can refuse."""
+    findings: list[Finding] = []
+    for step in steps:
+        if step is steps[0] and may_refuse(run, observed, step):
+            if step.rules is not None:
+                findings += run.judge(step.rules)
+        else:
+            findings += _as_warnings(run, observed, step.rules)
+    return findings
+
+
+def _findings_to_undo(run: Run, observed: Observation, steps: Sequence[Step]) -> list[Finding]:
+    """Return the findings of the steps of a rollback, in their order. None of them refuses."""
+    return [one for step in steps for one in _as_warnings(run, observed, step.undo_rules)]
+
+
+def _first_of_each_rule(findings: Sequence[Finding]) -> list[Finding]:
+    """Return only the earliest finding of each rule, as several steps may check the same rule."""
+    by_rule: dict[str, Finding] = {}
+    for one in findings:
+        by_rule.setdefault(one.rule, one)
+    return list(by_rule.values())
 
 
 def _as_warnings(run: Run, observed: Observation, rules: Rules | None) -> list[Finding]:
@@ -107,8 +131,9 @@ def announce_plan(session: Session, plan: Plan) -> None:
 
 
 def show_plan(session: Session, runbook: Runbook, plan: Plan, more: Mapping[str, object] | None = None) -> None:
-    """Print the plan as the result of a dry run. `more` has further JSON fields, such as the `run` that the
-    plan continues.
+    """Print the plan as the result of a dry run.
+
+    `more` has further JSON fields for a plan that continues a run. It must include that run's id as `run`.
     """
     name = runbook.name.replace("-", "_")
     details = {"cluster": plan.cluster, **plan.details, **(more or {})}

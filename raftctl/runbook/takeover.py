@@ -92,36 +92,42 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
     if held is None:
         return Planned(observed, _fresh_plan(session, runbook, observed, None), None, _taken_over(own, None))
 
-    dead = next((file for file in own if file.run_id == held.holder.run), None)
-    holder = None
-    if dead is None and observed.quorum.reached:
-        holder = held.blocking(observed.cluster_id)
-    replaced = _replaced_run(runbook, observed, held, dead)
+    dead_run = next((file for file in own if file.run_id == held.holder.run), None)
+    may_be_alive = dead_run is None
+    blocker = None
+    if may_be_alive and observed.quorum.reached:
+        blocker = held.blocking(observed.cluster_id)
+    # The new run may replace the run in the lock. Only if it can also keep that run's progress is there an `earlier`.
+    replaced = _replaced_run(runbook, observed, held, dead_run)
     took_over = _taken_over(own, replaced)
     earlier = _to_continue(session, runbook, observed, replaced)
     if earlier is None:
-        return Planned(observed, _fresh_plan(session, runbook, observed, holder), None, took_over)
+        return Planned(observed, _fresh_plan(session, runbook, observed, blocker), None, took_over)
 
     # An earlier run could be continued. But a start from the first step is preferred if its rules hold.
     fresh = None
     with ignoring(*_OF_A_CHANGED_MEMBER):
-        fresh = _fresh_plan(session, runbook, observed, holder)
+        fresh = _fresh_plan(session, runbook, observed, blocker)
     if fresh is not None and _may_start_anew(session, runbook, fresh):
         return Planned(observed, fresh, None, took_over)
 
-    lock_rule = no_lock(observed, 0, holder)
-    if dead is None and not observed.quorum.reached:
+    lock_rule = no_lock(observed, 0, blocker)
+    if may_be_alive and not observed.quorum.reached:
         lock_rule = _perhaps_in_progress(lock_rule, held)
     return Planned(observed, _finishing(session, runbook, observed, earlier, fresh, lock_rule), earlier, took_over)
 
 
-def _replaced_run(runbook: Runbook, observed: Observation, held: HeldLock, dead: RunFile | None) -> Takeover | None:
-    """Return the run in the lock if the new run replaces it. `dead` is its journal, if the run has died on this machine."""
+def _replaced_run(runbook: Runbook, observed: Observation, held: HeldLock, dead_run: RunFile | None) -> Takeover | None:
+    """Return the run in the lock if the new run replaces it.
+
+    `dead_run` is its journal, if the run has died on this machine. The progress then comes from that journal. It
+    comes from the lock only if this machine has no journal of the run.
+    """
     stage = held.holder.stage
     if stage is None or stage.cluster_id != observed.cluster_id or stage.goal not in runbook.goals:
         return None
-    if dead is not None:
-        return Takeover(held, dead.progress)
+    if dead_run is not None:
+        return Takeover(held, dead_run.progress)
     if has_journal(held.holder.run):
         return None
     # Commands are never taken from the lock, where they could only be forged.
@@ -147,9 +153,9 @@ def _to_continue(session: Session, runbook: Runbook, observed: Observation, repl
     return None if progress is None else Takeover(replaced.lock, progress)
 
 
-def _fresh_plan(session: Session, runbook: Runbook, observed: Observation, holder: LockHolder | None) -> Plan:
+def _fresh_plan(session: Session, runbook: Runbook, observed: Observation, blocker: LockHolder | None) -> Plan:
     """Return the plan that starts from the first step."""
-    plan = runbook.plan(session, observed, holder)
+    plan = runbook.plan(session, observed, blocker)
     findings = with_overrides(plan.findings, session.flags.override)
     return msgspec.structs.replace(plan, findings=findings, node=plan.node or runbook.node)
 
@@ -181,7 +187,7 @@ def _finishing(
     progress = earlier.progress
     stage = earlier.stage
     broken = {lock_rule.rule, *runbook.broken_rules(observed, progress)}
-    if not observed.quorum.reached and observed.absences.keys() <= {*stage.nodes}:
+    if not observed.quorum.reached and _lacks_only_nodes_of(stage, observed):
         broken |= _NEED_A_QUORUM
     run = Run(session, runbook, progress)
     left = steps_left(run, undo=progress.undoing)
@@ -202,29 +208,45 @@ def _finishing(
     )
 
 
+def _lacks_only_nodes_of(stage: Stage, observed: Observation) -> bool:
+    """Return whether every absent node is one that the earlier run was working on."""
+    return observed.absences.keys() <= set(stage.nodes)
+
+
 def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Sequence[Step]) -> list[Finding]:
     """Return a finding if a remaining step has a different driver than in the earlier run.
 
     The finding is a refusal if the new driver cannot continue from the node's state. Otherwise it is a
     warning.
     """
-    first_changed: dict[int, Step] = {}
-    for step in left:
-        if step.driver and step.name in stage.drivers and stage.drivers[step.name] != step.driver:
-            first_changed.setdefault(runbook.node or step.nodes[0], step)
-    findings = []
-    for node, step in first_changed.items():
-        earlier_driver = printable(stage.drivers[step.name])
-        obstacle = _why_driver_cannot_continue(step, earlier_driver, observed.status(node), undoing=stage.progress.undoing)
-        measured = f"the run used the driver {earlier_driver} for node {node}, but this command uses {step.driver}"
-        if obstacle:
-            measured += f", which {obstacle}"
-        hint = _with_driver(runbook, stage, node, earlier_driver)
-        findings.append(finding("same-driver", not obstacle, measured, "the same driver as before", hint=hint))
+    changed = _first_steps_with_another_driver(runbook, stage, left)
+    findings = [_driver_finding(runbook, observed, stage, node, step) for node, step in changed.items()]
+    if not findings:
+        return []
     for item in findings:
         if item.verdict.refuses:
             return [item]
-    return [msgspec.structs.replace(findings[0], verdict=Verdict.WARN)] if findings else []
+    return [msgspec.structs.replace(findings[0], verdict=Verdict.WARN)]
+
+
+def _first_steps_with_another_driver(runbook: Runbook, stage: Stage, left: Sequence[Step]) -> dict[int, Step]:
+    """Return, for each node, the first remaining step whose driver differs from the one in the earlier run."""
+    by_node: dict[int, Step] = {}
+    for step in left:
+        if step.driver and step.name in stage.drivers and stage.drivers[step.name] != step.driver:
+            by_node.setdefault(runbook.node or step.nodes[0], step)
+    return by_node
+
+
+def _driver_finding(runbook: Runbook, observed: Observation, stage: Stage, node: int, step: Step) -> Finding:
+    """Return the finding for a step with another driver. It fails if that driver cannot continue with the node."""
+    earlier_driver = printable(stage.drivers[step.name])
+    obstacle = _why_driver_cannot_continue(step, earlier_driver, observed.status(node), undoing=stage.progress.undoing)
+    measured = f"the run used the driver {earlier_driver} for node {node}, but this command uses {step.driver}"
+    if obstacle:
+        measured += f", which {obstacle}"
+    hint = _with_driver(runbook, stage, node, earlier_driver)
+    return finding("same-driver", not obstacle, measured, "the same driver as before", hint=hint)
 
 
 def _why_driver_cannot_continue(step: Step, earlier_driver: str, status: NodeStatus | None, *, undoing: bool) -> str:

@@ -15,8 +15,8 @@ def rules_summary(findings: Sequence[Finding], *, verbose: bool) -> list[Table |
         return []
     if verbose:
         return [rules_table(findings)]
-    held = sum(item.verdict in {Verdict.OK, Verdict.STEP} for item in findings)
-    part = f"{held} of " if held < len(findings) else ""
+    passed = sum(item.verdict in {Verdict.OK, Verdict.STEP} for item in findings)
+    part = f"{passed} of " if passed < len(findings) else ""
     count = f"{part}{counted(len(findings), 'check')} passed."
     return [count, *(f"  {item.verdict}  {printable(str(item))}" for item in findings if item.verdict.refuses)]
 

@@ -49,7 +49,8 @@ def previous_of(record: Record, present: Settings, names: list[str]) -> Previous
 def roll_back(request: Request, record: Record, service: Service) -> Report:
     """Carry out the rollback, and start the node. A dry run only finds the node's error.
 
-    A node that still runs as before the change is not stopped. A second call finishes one that was killed.
+    A node that still runs as before the change is not stopped. If a rollback is killed, the next call
+    finishes it.
     """
     changes = Changes()
     report = changes.report
@@ -60,8 +61,9 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
     if previous is None:
         record.save()  # the caller may have just dropped `previous` from the record
         return report
-    is_untouched = service.is_running and service.invocation == record.outdated
-    if not is_untouched:
+    # `outdated` identifies the process that was running when the change was made.
+    runs_as_before = service.is_running and service.invocation == record.outdated
+    if not runs_as_before:
         run("systemctl", "stop", SERVICE_UNIT)  # a node that systemd restarts could still convert its data
     values = _put_back(replace(request, files={}), previous, changes)
     # Saved first, so that the restored values do not count as edits on the machine if this call is killed.
@@ -70,13 +72,16 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
     run("systemctl", "daemon-reload")
     sent = overlaid(record.sent, values) if record.sent else {}
     replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated).save()
-    if not is_untouched and not try_to_start():
+    if not runs_as_before and not try_to_start():
         report.problems.append("the node still does not start")
     return report
 
 
 def _put_back(request: Request, previous: Previous, changes: Changes) -> Settings:
-    """Add the changes, and return the values that are put back. The report's problems say what stays, and why."""
+    """Add the steps of the rollback to `changes`, and return the settings that they restore.
+
+    Whatever cannot be restored is added to the problems of `changes.report`, with the reason.
+    """
     report = changes.report
     present = present_settings()
     if not present:

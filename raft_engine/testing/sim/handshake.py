@@ -86,15 +86,26 @@ class Handshakes:
         An accepted process is recorded in `accepted_from`, and a stale process is told why it is refused.
         """
         peer = dialer.me
-        if self._is_member(peer) and not self.boots.is_known(peer, lineage) and not self._is_at_its_address(peer, lineage):
+        is_unknown_boot_of_member = self._is_member(peer) and not self.boots.is_known(peer, lineage)
+        if is_unknown_boot_of_member and not self._is_at_its_address(peer, lineage):
             return False
         stale = self.boots.why_stale(peer, lineage)
         if stale:
-            if dialer.handshakes is not None and dialer.handshakes.boots.mine == lineage and not self.boots.is_muted():
-                dialer.handshakes.boots.refused(self._node.me, stale)
+            self._tell_refused(dialer, lineage, stale)
             return False
         self.accepted_from[peer] = dialer
         return True
+
+    def _tell_refused(self, dialer: Process, lineage: Lineage, why: str) -> None:
+        """Tell the process that reported `lineage` why it is refused.
+
+        An excluded node is muted and tells nothing, because its own knowledge may come from an older copy.
+        """
+        theirs = dialer.handshakes
+        if theirs is None or theirs.boots.mine != lineage:
+            return  # the process that sent the message has ended since
+        if not self.boots.is_muted():
+            theirs.boots.refused(self._node.me, why)
 
     @property
     def _is_wiped(self) -> bool:

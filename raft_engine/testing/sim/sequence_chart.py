@@ -86,25 +86,34 @@ class Recorder:
         """See `sim/node.Watch`."""
         if not self._roles:
             self._roles = dict.fromkeys(node.simulation.nodes, _DOWN)
-        texts = [*self._note_changes(node), *event_text.done(commands)]
-        source = None
+        effects = [*self._note_changes(node), *event_text.done(commands)]
         if isinstance(event, MessageReceived):
             source = event.sender.node_id
-            is_news = bool(texts) or not _is_routine(event.message)
-            age = now - self._sent_at(source, node.node_id, event.message, now)
-            head = event_text.message(event.message) + (f" [sent {age:.0f} ms before]" if age > OLD_MS else "")
+            is_news = bool(effects) or not _is_routine(event.message)
+            cause = self._describe_arrival(source, node.node_id, event.message, now)
         else:
-            head = event_text.notice(node, event)
-            is_news = _is_news(event, head, texts)
-        for command in commands:
-            if isinstance(command, SendMessage | ReplicateEntries):
-                sent = command.message if isinstance(command, SendMessage) else command
-                self._sent.append((_key(node.node_id, command.target.node_id, sent), now, command))
+            source = None
+            cause = event_text.notice(node, event)
+            is_news = _is_news(event, cause, effects)
+        self._note_sent(node.node_id, commands, now)
         if is_news:
-            text = "; ".join([part for part in (head, *texts) if part])
+            text = "; ".join([part for part in (cause, *effects) if part])
             self.rows.append(Row(now, node.node_id, text, dict(self._roles), source))
         else:
             self.skipped.append(now)
+
+    def _describe_arrival(self, source: NodeId, target: NodeId, message: Message, now: float) -> str:
+        """Return the text of a message, with its age if it took long."""
+        age_ms = now - self._sent_at(source, target, message, now)
+        text = event_text.message(message)
+        return f"{text} [sent {age_ms:.0f} ms before]" if age_ms > OLD_MS else text
+
+    def _note_sent(self, source: NodeId, commands: Sequence[Command], now: float) -> None:
+        """Record the time of each message among `commands`, so that its age is known when it arrives."""
+        for command in commands:
+            if isinstance(command, SendMessage | ReplicateEntries):
+                sent = command.message if isinstance(command, SendMessage) else command
+                self._sent.append((_key(source, command.target.node_id, sent), now, command))
 
     def _note_changes(self, node: SimNode) -> Iterator[str]:
         """Record the node's role, term and commit index, and yield a text for each change."""
@@ -167,7 +176,8 @@ def chart(recorder: Recorder, nodes: Iterable[NodeId], happened: Iterable[Happen
     if not steps:
         return "nothing happened"
     since = steps[0].at_ms
-    rows = sorted([*steps, *(_row_of(fault, steps) for fault in happened if fault.at >= since)], key=lambda row: row.at_ms)
+    faults = [_row_of(fault, steps) for fault in happened if fault.at >= since]
+    rows = sorted([*steps, *faults], key=lambda row: row.at_ms)
     lane = max(3, min(_LANE, (width - _TIME_WIDTH - _TEXT_MIN) // len(ids)))
     lines = [f"{'at ms':>10}  " + "".join(f"{node_id:<{lane}}" for node_id in ids).rstrip()]
     for row in rows:
@@ -189,21 +199,22 @@ def _row_of(fault: Happened, steps: Sequence[Row]) -> Row:
 
 
 def _lines(row: Row, ids: Sequence[NodeId], lane: int, width: int) -> Iterator[str]:
+    """Yield the lines of a row. If its text is wrapped, the further lines show only the marks of the nodes."""
     lanes = _lanes(row, ids, lane)
-    bare = _lanes(row._replace(node=None), ids, lane)
+    marks = _lanes(row._replace(node=None), ids, lane)
     pieces = textwrap.wrap(row.text, width - _TIME_WIDTH - len(lanes))
     yield f"{row.at_ms:10.1f}  {lanes}{pieces[0]}"
     for piece in pieces[1:]:
-        yield f"{'':{_TIME_WIDTH}}{bare}  {piece}"[:width]
+        yield f"{'':{_TIME_WIDTH}}{marks}  {piece}"[:width]
 
 
-def _is_news(event: Notice, head: str, texts: list[str]) -> bool:
-    """Return whether an event other than a message gets a row. `head` describes it, and `texts` its effects."""
+def _is_news(event: Notice, cause: str, effects: list[str]) -> bool:
+    """Return whether an event other than a message gets a row. `cause` is the text of the event itself."""
     if isinstance(event, LogIoFlushed):
-        return bool(texts)
+        return bool(effects)
     if isinstance(event, ClientWritesRequested | ReadsRequested):
-        return not set(texts) <= _SENT_AWAY
-    return bool(texts or head)
+        return not set(effects) <= _SENT_AWAY
+    return bool(effects or cause)
 
 
 def _lanes(row: Row, ids: Sequence[NodeId], lane: int) -> str:

@@ -41,6 +41,7 @@ class Slowness:
         self._is_running = False
 
     def begin(self, serial: int, dice: random.Random) -> None:
+        """Begin an episode, if none is running, the leader may crash, and the followers that may crash are a quorum."""
         leader = self._simulation.leader()
         if self._is_running or leader is None or not leader.may_crash:
             return
