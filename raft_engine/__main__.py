@@ -2,7 +2,7 @@
 
     raft-engine serve --config node.toml         run a node in the foreground until SIGTERM or SIGINT
     raft-engine install DIR                      install a node as a systemd service, or update its files
-    raft-engine check-config --config node.toml  check whether a node could start with them
+    raft-engine check-config --config node.toml  check whether a node could start with these settings
     raft-engine inspect DIR [-o json]            show a data directory and verify every checksum
     raft-engine backup DIR FILE                  save the keys in a stopped node's or retired data as a backup
     raft-engine wipe DIR --recover-until …       remove log and snapshots of a stopped node, keep its vote

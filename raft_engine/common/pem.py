@@ -19,11 +19,15 @@ from typing import Final
 _BEGIN: Final = b"-----BEGIN CERTIFICATE-----"
 _END: Final = b"-----END CERTIFICATE-----"
 _REGULAR: Final = re.compile(rb"^%b *\r?\n(?:[A-Za-z0-9+/=]+ *\r?\n)+%b *\r?$" % (_BEGIN, _END), re.MULTILINE)
+"""A certificate with the line breaks that OpenSSL needs, and without indentation."""
 _KEY: Final = re.compile(rb"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----\s*$", re.MULTILINE)
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _PKCS_12: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
+"""The start of a PKCS#12 file: an ASN.1 sequence, its length, and the version 3."""
 _PKCS_7: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", re.DOTALL)
+"""The start of a binary PKCS#7 file: an ASN.1 sequence, its length, and the identifier of `signedData`."""
 _BEGIN_IN_BASE64: Final = b"LS0tLS1CRUdJTi"
+"""How `-----BEGIN ` starts in base64."""
 
 
 def certificates_in(data: bytes) -> tuple[bytes, ...]:
@@ -77,7 +81,9 @@ def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
     file = quote(str(path))
     if b"ENCRYPTED" in data:
         return "is encrypted, and passphrases are not supported", f"openssl pkey -in {file} -out NEW"
-    if _KEY.search(data.removeprefix(codecs.BOM_UTF8)) and b"PRIVATE KEY----------" not in data:
+    has_begin_line = _KEY.search(data.removeprefix(codecs.BOM_UTF8)) is not None
+    runs_into_next_block = b"PRIVATE KEY----------" in data  # the five dashes of two markers, without a line break
+    if has_begin_line and not runs_into_next_block:
         return None
     if b"PRIVATE KEY-----" in data:
         return (
@@ -95,6 +101,7 @@ def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
 
 
 def _why_not_pem(file: str, data: bytes, command: str) -> tuple[str, str] | None:
+    """Return the problem and the remedy for an empty, base64 or DER file. `command` is the subcommand of `openssl`."""
     if not data.strip():
         return "is empty", "copy the file again"
     if data.lstrip().startswith(_BEGIN_IN_BASE64):

@@ -265,7 +265,7 @@ class RaftState:
     """The writes held by this node when it transferred its leadership, and those that arrive before
     the next leader is known."""
     purge_upto: LogId = BEFORE_LOG
-    """The index up to which purging is scheduled or done. No entry at or below this index is read
+    """The entry up to which purging is scheduled or done. No entry at or below its index is read
     any more.
     """
     purge_submitted: LogId = BEFORE_LOG
@@ -384,7 +384,11 @@ class RaftState:
             self.fitness = int(Fitness.FIT)
 
     def why_out_of_service(self) -> Refusal | None:
-        """Return the refusal of a node that must not answer from its state machine, or None."""
+        """Return the refusal of a node that must not answer from its state machine, or None.
+
+        A leader that no fitter voter can replace serves as the last resort, provided that its state machine
+        detects every wrong answer (`Fitness.DAMAGED`; rule 5 in `damage`).
+        """
         damage = self.damage
         if damage is None:
             return None
@@ -413,9 +417,7 @@ class RaftState:
         return not self.membership.is_empty and not self.membership.names(leader)
 
     def unexpected(self, expect: Expectation) -> Refusal | None:
-        """Return why `expect` does not hold, or None. A membership may be identified by its index
-        alone (term 0).
-        """
+        """Return the refusal for the first part of `expect` that does not hold, or None if all parts hold."""
         if expect.term is not None and expect.term != self.term:
             which = "term"
             wrong = f"term is {self.term}, not {expect.term}"

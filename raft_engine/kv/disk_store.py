@@ -14,7 +14,8 @@ After a crash, the changes that were not written are applied again from the log.
 are durable in the log are applied, so nothing is lost.
 
 Reads search the layers, newest first, then the cache, then the database. A layer is removed from
-the list after its commit, so a read finds each change either in a layer or in the database.
+the list after its commit, so a read finds each change either in a layer or in the database. The writer
+keeps the current layers, cache and database together in one `Contents` value, its attribute `now`.
 
 A snapshot or a digest reads a *view*, which is the state at one entry. Taking a view ends (*freezes*) the
 current layer. The thread opens the view right after it has committed that layer, and then continues. A
@@ -155,6 +156,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self.window_to = meta.window_to
         """The number that the next idempotency key gets."""
         self.verifies_absence = meta.format != UNCHECKED_FORMAT
+        """Whether the database has page checksums, without which damage can hide a key."""
 
     def watch_failure(self, on_failure: Callable[[RaftError], None]) -> None:
         self._writer.watch_failure(on_failure)
@@ -165,9 +167,7 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._writer.durable
 
     def may_take_long(self) -> bool:
-        """Return whether `apply` would wait for the writing thread or a slow disk, or has
-        failed.
-        """
+        """Return whether `apply` would wait for the writing thread or a slow disk, or that thread has failed."""
         writer = self._writer
         return writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES) or self.is_slow
 
@@ -540,28 +540,30 @@ class DiskStore(KeyValueStore, SendsFile):
     def _in_doubt(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
         """Return the operations whose conditions still have to be checked one by one.
 
-        One query compares the revisions of all keys that have no waiting change. It reads no values, so
-        it relies on page checksums. If it confirms all of them, these operations are left out. Otherwise
-        all operations are returned, and `get` finds the condition that fails, or the damage.
+        A condition that names a revision can be checked in the database if its key has no waiting change.
+        If there are many such conditions, one query checks them together. It reads no values, so it relies
+        on page checksums. If it confirms all of them, only the other conditional operations are returned.
+        Otherwise all operations are returned, and `get` finds the condition that fails, or the damage.
         """
         now = self._writer.now
         keys = {operation.key for operation in operations}
-        waiting = {key for layer in now.layers for key in layer.items.keys() & keys}
-        stored: list[Field] = []  # keys and their expected revisions, in turn
-        others = []
+        keys_in_layers = {key for layer in now.layers for key in layer.items.keys() & keys}
+        keys_and_revisions: list[Field] = []  # flat: key, revision, key, revision, …
+        not_in_query = []
         for operation in operations:
             if operation.condition is None:
                 continue
-            if operation.condition > 0 and operation.key not in waiting:
-                stored += (operation.key, operation.condition)
+            names_revision = operation.condition > 0  # `ABSENT` is negative
+            if names_revision and operation.key not in keys_in_layers:
+                keys_and_revisions += (operation.key, operation.condition)
             else:
-                others.append(operation)
-        if not self.verifies_absence or len(stored) < MANY_OPERATIONS:
+                not_in_query.append(operation)
+        if not self.verifies_absence or len(keys_and_revisions) < MANY_OPERATIONS:
             return operations
-        blocks = blocks_read()
-        is_confirmed = now.database.confirms_revisions(stored)
-        self._note_reads(len(stored) // 2, has_waited=blocks_read() > blocks)
-        return others if is_confirmed else operations
+        blocks_before = blocks_read()
+        is_confirmed = now.database.confirms_revisions(keys_and_revisions)
+        self._note_reads(len(keys_and_revisions) // 2, has_waited=blocks_read() > blocks_before)
+        return not_in_query if is_confirmed else operations
 
     def _change(self, changes: dict[bytes, Item | None]) -> None:
         layer = self._writer.now.layers[0]

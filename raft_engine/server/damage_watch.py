@@ -13,7 +13,7 @@ read proves nothing about the data, so it is not kept, and has an alarm of its o
 
 These rules complete those of the core:
 
-- A damaged node takes no full snapshot, which would replace its last intact one.
+- A damaged node takes no full snapshot, because that would replace its last intact one.
 - A damaged leader chooses its successor itself, because only the leader knows the fitness of all
   voters.
 - A halted node applies no entries, but still votes. A failed start would cost the cluster that vote, so
@@ -141,6 +141,7 @@ class DamageWatch:
             return "check the disk and the kernel log; the node serves again by itself when its disk can be read"
         node_id = metrics.me.node_id
         membership = metrics.membership.membership
+        # A damaged leader hands over as soon as a fitter voter is ready. If it leads without a transfer, none is.
         has_no_successor = metrics.leader == node_id and metrics.transfer_to is None
         may_rejoin = membership.allows_rejoin or node_id not in membership.voter_ids()
         if may_rejoin and not has_no_successor:
@@ -153,7 +154,10 @@ class DamageWatch:
     # -- findings ----------------------------------------------------------------------------------
 
     def blame(self, differs: str) -> None:
-        """Record that the state differs from that of the other nodes, if that proves damage."""
+        """Record that the state differs from that of the other nodes, if that proves damage.
+
+        `differs` describes the difference. In the note, an empty `differs` means that none is known.
+        """
         self._update(differs=differs if self.may_blame else "", is_copy=False)
 
     def acquit(self, findings: int, *, equals_majority: bool) -> None:
@@ -190,7 +194,7 @@ class DamageWatch:
             self._loop.call_soon_threadsafe(self._update)
 
     def _update(self, **changes: object) -> None:
-        """Tell the engine about the findings, and let a thread store the note."""
+        """Set the fields `changes` of the note, tell the engine about the findings, and let a thread store the note."""
         if self._engine.is_over:
             return
         known = self._known

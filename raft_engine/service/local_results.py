@@ -28,20 +28,21 @@ class LocalResults:
         self._loop = asyncio.get_running_loop()
         self._thread = get_ident()
         self._open: dict[int, int] = {}
-        """For each write in progress, the last applied entry when the write began. The first value
-        is the lowest.
+        """The writes in progress by their numbers, oldest first. Each value is the index that was applied
+        when the write began, so the write's own entry comes after it.
         """
         self._number = 0
         self._by_index: dict[int, object] = {}
         """The results by index, in the order of the log."""
         self._skipped_to = 0
+        """The last index that a snapshot has replaced."""
         self._changed = asyncio.Event()
         self._is_watched = False
         self.are_wanted = False
         """Whether a write or a watch is waiting, so that the state machine has to call `note`."""
 
     def watch(self) -> asyncio.Event:
-        """Return an event that is set when further entries are applied, or earlier."""
+        """Return an event that is set when further entries are applied. `wake` and `unwatch` set it too."""
         self._is_watched = self.are_wanted = True
         return self._changed
 
@@ -52,21 +53,21 @@ class LocalResults:
         self.wake()
 
     def begin(self, applied: int) -> int:
-        """Register a write. Return its number."""
+        """Register a write that begins while the index `applied` is applied. Return its number, for `end`."""
         self._number += 1
         self._open[self._number] = applied
         self.are_wanted = True
         return self._number
 
     def end(self, number: int) -> None:
-        """Remove a write, whatever its outcome."""
+        """Remove a write, whatever its outcome, and drop the results that no remaining write can need."""
         del self._open[number]
         self.are_wanted = bool(self._open) or self._is_watched
-        needed_after = next(iter(self._open.values()), None)
-        if needed_after is None:
+        applied_before_oldest = next(iter(self._open.values()), None)
+        if applied_before_oldest is None:
             self._by_index.clear()
             return
-        while (first := next(iter(self._by_index), None)) is not None and first <= needed_after:
+        while (first := next(iter(self._by_index), None)) is not None and first <= applied_before_oldest:
             del self._by_index[first]
 
     async def of(self, index: int) -> object:

@@ -103,7 +103,9 @@ class LocalTransport:
         self._reporter: Reporter | None = None
         self._peers: dict[PeerId, str] = {}
         self._reached: dict[PeerId, LocalTransport | None] = {}
-        """For each peer, the transport that was last found at its address, or None if there was none."""
+        """For each peer, the transport that was last found at its address, or None if there was none. A peer
+        is missing until its first report.
+        """
 
     async def start(self, events: TransportEvents) -> None:
         """Begin to listen and to report.
@@ -123,13 +125,21 @@ class LocalTransport:
     def redial(self) -> None:
         """Report every peer whose reachability has changed since the last call."""
         for peer, address in self._peers.items():
-            there = self._network.at(address)
-            if there and self._reached.get(peer) is not there and self._is_cut_off(peer):
-                there = None  # a cut prevents a new connection, but does not end an existing one
-            if peer in self._reached and self._reached[peer] is there:
-                continue
-            self._reached[peer] = there
-            self._report_reached(peer, address, there)
+            there = self._connect(peer, address)
+            is_reported = peer in self._reached and self._reached[peer] is there
+            if not is_reported:
+                self._reached[peer] = there
+                self._report_reached(peer, address, there)
+
+    def _connect(self, peer: PeerId, address: str) -> LocalTransport | None:
+        """Return the transport that this node reaches at a peer's address, or None.
+
+        A cut prevents a new connection, but does not end an existing one.
+        """
+        there = self._network.at(address)
+        if there is None or there is self._reached.get(peer):
+            return there
+        return None if self._is_cut_off(peer) else there
 
     def _is_cut_off(self, peer: PeerId) -> bool:
         return self._network.is_cut(self.me.node_id, peer.node_id) or self._network.is_cut(peer.node_id, self.me.node_id)

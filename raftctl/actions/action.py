@@ -108,7 +108,7 @@ class Action(Plan, frozen=True, kw_only=True):
     Attributes:
         requested: The parameters of the request.
         send: Sends the request, and returns the reply.
-        seen: Returns a sentence once an observation shows the effect.
+        seen: Returns a sentence that reports the effect if an observation shows it, and otherwise None.
         voters: The voters after a membership change.
         catches_up: The node whose progress is shown during the wait.
         first: An action that the plan includes, and whose effect this action needs.
@@ -129,7 +129,7 @@ class Action(Plan, frozen=True, kw_only=True):
         return {**super().data, "requested": self.requested}
 
     def reply(self, node: int, detail: str, *, changed: bool = False) -> ActionReply:
-        """Return a result for a request that no node has answered."""
+        """Return a reply that raftctl makes up itself, for a request that no node has answered."""
         requested = msgspec.to_builtins(self.requested)
         return ActionReply(action=self.name, node=node, requested=requested, changed=changed, detail=detail)
 

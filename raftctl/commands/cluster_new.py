@@ -76,7 +76,7 @@ def new(
     directory to add machines, or to correct a machine's address before its node joins.
     """
     _check_cluster_name(name)
-    if (renew and hosts) or not (renew or hosts):
+    if renew == bool(hosts):  # exactly one of the two is needed
         example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
         raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
     machines = [parse_machine(text) for text in hosts or []]
@@ -84,7 +84,7 @@ def new(
     check_distinct(machines)
     folder = folder_at(session, directory, new=name)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
-        raise _of_other_cluster(folder, client)
+        raise _other_cluster_error(folder, client)
     if renew:
         renew_certificates(session, None, days, folder.path)
     else:
@@ -101,8 +101,8 @@ def _check_cluster_name(name: str) -> None:
         )
 
 
-def _of_other_cluster(folder: CertificateFolder, admin: Wanted) -> CtlError:
-    """Return the refusal of another cluster's directory. Deleting it is advised only if that cluster was never formed."""
+def _other_cluster_error(folder: CertificateFolder, admin: Wanted) -> CtlError:
+    """Return the error for another cluster's directory. Deleting it is advised only if that cluster was never formed."""
     hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
     context = context_of(folder)
     if context and not _members(folder, machines_of(folder), admin):
@@ -160,6 +160,7 @@ def _changes(typed: Sequence[Machine], present: Mapping[int, Machine], members: 
 
 
 def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
+    """Bring the directories and the context in line with the `typed` machines, and show the result."""
     is_first = not folder.certificate("ca").exists()
     with folder.together() as before_files:
         present = machines_of(folder)
@@ -216,8 +217,9 @@ def _check_is_new(session: Session, name: str) -> None:
 def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
     """Return the ids that are or were members. The set is empty if the cluster is not initialised.
 
-    If a node reports members, every id up to the highest that was ever used counts. Otherwise either all machines
-    count or none. All count if the context has reached the cluster before, or if there is doubt.
+    Ids are given out in ascending order. So if a node reports members, the highest id that was ever used counts,
+    and so does every machine with a lower id. If no node does, all machines count as long as the cluster may
+    exist, because a member's directory must never be changed.
     """
     if not present:
         return set()
@@ -226,17 +228,23 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
     statuses = [one for one in answers if isinstance(one, NodeStatus) and one.cluster.lower() == folder.domain]
     remembered = last_reached(context) if context else None
     if any(status.membership.members for status in statuses):
-        last = _highest_id(statuses, removed, remembered)
-        return {last, *(node_id for node_id in present if node_id < last)}
-    if remembered or (entry is not None and entry.cluster_id):
+        highest = _highest_id(statuses, removed, remembered)
+        return {highest, *(node_id for node_id in present if node_id < highest)}
+    context_knows_cluster = remembered or (entry is not None and entry.cluster_id)
+    if context_knows_cluster or _is_denied(answers):
         return set(present)
-    is_denied = any(isinstance(one, CtlError) and one.exit_code is ExitCode.AUTH for one in answers)
-    is_unknown = context is None and not statuses
-    return set(present) if is_denied or is_unknown else set()
+    if context is None and not statuses:  # neither a context nor a node can tell whether the cluster exists
+        return set(present)
+    return set()
+
+
+def _is_denied(answers: Sequence[NodeStatus | CtlError]) -> bool:
+    """Return whether a node has refused the credentials."""
+    return any(isinstance(one, CtlError) and one.exit_code is ExitCode.AUTH for one in answers)
 
 
 def _highest_id(statuses: Sequence[NodeStatus], removed: set[int], remembered: KnownCluster | None) -> int:
-    """Return the highest id that a member is known to have had. Ids are given out in ascending order."""
+    """Return the highest id that a member is known to have had."""
     ids = {node_id for status in statuses for node_id in status.membership.members} | removed
     if remembered is not None:
         ids.update(remembered.nodes.values())
@@ -273,28 +281,28 @@ def _removed(client: HttpClusterClient, answers: Sequence[NodeStatus | CtlError]
 def _check_no_member_is_named(
     folder: CertificateFolder, name: str, typed: Sequence[Machine], members: Mapping[int, Machine]
 ) -> None:
-    """Refuse a machine that has the id of a member.
+    """Refuse a machine that has the id of a member, or of a removed node.
 
     Also refuse a machine at the address of a member, unless the machine is given a new id to take over that
     address.
     """
     in_use = machines_in_use(folder) if members else []
-    taken = {address: one for one in members.values() if one in in_use for address in (one.management, one.raft)}
+    owners = {address: one for one in members.values() if one in in_use for address in (one.management, one.raft)}
     next_id = max([0, *folder.node_ids(), *notes_of(folder).former, *(one.node_id for one in typed)]) + 1
     for one in typed:
-        other_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
+        with_next_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
         if one.node_id in notes_of(folder).former:
             message = f"node {one.node_id} was removed from cluster {name}; nothing was written"
-            raise CtlError("refused", message, hint=Advice("use another id", other_id))
+            raise CtlError("refused", message, hint=Advice("use another id", with_next_id))
         if one.node_id in members:
             move = folder.command(Command("cert node", f"{one.node_id}={one.place[0]}", renew=True))
-            hint = Advice("if its machine has moved", move, "for a new machine, use another id", other_id)
-            raise CtlError(
-                "refused", f"node {one.node_id} is already part of cluster {name}; nothing was written", hint=hint
-            )
-        owner = taken.get(one.management) or taken.get(one.raft)
-        if owner and not one.node_id:
-            hint = Advice(Advice("list only the new machines"), "for a new node at the same address", other_id)
+            hint = Advice("if its machine has moved", move, "for a new machine, use another id", with_next_id)
+            message = f"node {one.node_id} is already part of cluster {name}; nothing was written"
+            raise CtlError("refused", message, hint=hint)
+        owner = owners.get(one.management) or owners.get(one.raft)
+        has_typed_id = one.node_id != 0
+        if owner and not has_typed_id:
+            hint = Advice(Advice("list only the new machines"), "for a new node at the same address", with_next_id)
             message = f"node {owner.node_id} of cluster {name} is already at {owner.short}; nothing was written"
             raise CtlError("refused", message, hint=hint)
 
@@ -303,10 +311,10 @@ def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: 
     """Add the context and make it the current one, or change its endpoints."""
     stale = {one.place for one in changes.gone} - {one.place for one in (*changes.named, *changes.others)}
 
-    def with_new_endpoints(now: ContextEntry) -> ContextEntry:
-        urls = [url for url in now.endpoints if host_and_port(url) not in stale]
+    def with_new_endpoints(earlier: ContextEntry) -> ContextEntry:
+        urls = [url for url in earlier.endpoints if host_and_port(url) not in stale]
         urls += [one.url for one in changes.named]
-        return msgspec.structs.replace(now, endpoints=tuple(dict.fromkeys(urls)))
+        return msgspec.structs.replace(earlier, endpoints=tuple(dict.fromkeys(urls)))
 
     if (context := context_of(folder)) is not None:
         change_context(context[0], with_new_endpoints, dry_run=dry_run)

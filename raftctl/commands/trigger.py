@@ -46,8 +46,9 @@ def elect(
     If the cluster has a working leader, raftctl asks whether to replace it. In scripts or with --yes, pass
     --force to replace the leader.
     """
+    campaigns_at_once = pre_vote is False  # None means that neither --pre-vote nor --no-pre-vote was given
     if session.settings.engine is Engine.ETCD:
-        _elect_on_etcd(session, node, force=force, campaigns=pre_vote is False)
+        _elect_on_etcd(session, node, force=force, campaigns_at_once=campaigns_at_once)
         return
     observed = session.observe(full_timeout_for=[node] if node else ())
     offers_to_replace = not pre_vote and observed.leader is not None and is_interactive(session.settings)
@@ -57,15 +58,14 @@ def elect(
         _warn_of_leading(session, observed, chosen)
     elif chosen in observed.drained:
         session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
-    campaigns_at_once = pre_vote is False
-    plan = partial(
-        election.elect, session, node=chosen, pre_vote=not (replaces or campaigns_at_once), hands_over=not campaigns_at_once
-    )
+    # An election that replaces the leader begins with a handover instead of a pre-vote. --no-pre-vote skips both.
+    uses_pre_vote = not replaces and not campaigns_at_once
+    plan = partial(election.elect, session, node=chosen, pre_vote=uses_pre_vote, hands_over=not campaigns_at_once)
     perform(session, [settled_plan(session, partial(session.observe, full_timeout_for=[chosen]), plan, first=observed)])
 
 
-def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns: bool) -> None:
-    if campaigns:
+def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns_at_once: bool) -> None:
+    if campaigns_at_once:
         hint = unsupported_options("elect", on_etcd=True)["pre_vote"].hint
         raise CtlError("not_supported", "--no-pre-vote does not work on etcd", hint=hint)
     observe = partial(session.observe_with_leader, full_timeout_for=[node] if node else ())
@@ -134,10 +134,10 @@ def purge_log(
     example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
     upto, node = _limit_and_node(session, word, upto, node, example)
     index = None if upto == "snapshot" else int(upto)
-    offers = is_interactive(session.settings)
+    offers_snapshot = is_interactive(session.settings)
     observed, chosen = _chosen(session, node, everywhere=everywhere)
     later = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
-    plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers)
+    plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers_snapshot)
     actions = [plan(session, observed, one, index) for one in chosen]
     if everywhere:
         _perform_on_all(session, observed, actions, later, strict=strict)
@@ -171,7 +171,8 @@ def _limit_and_node(
 
 def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default: bool) -> None:
     """Say why a purge may have freed less space than a person expects."""
-    if any(one.first is not None for one in purges) and len(observed.membership.voters) < 3:
+    takes_snapshot = any(one.first is not None for one in purges)
+    if takes_snapshot and len(observed.membership.voters) < 3:
         session.output.note("with fewer than three voters, the new snapshot takes the space of a full copy of the data")
     if is_default and len(observed.membership.members) > 1:
         session.output.note("the other nodes keep their logs; add --all to purge them too")
@@ -211,7 +212,7 @@ def _perform_on_all(
 
     A node that is not up is skipped if a rule refuses its action. If a rule refuses the action of a node that is up,
     the whole command is refused, because the operator can follow the rule's hint at once. With `strict`, or if no
-    node would be left, every refusal ends the command.
+    node would be left, every refusal ends the command. `later` is the command to suggest for a skipped node.
     """
     later = _again(session, later)
     chosen = {one.node for one in actions}
@@ -271,25 +272,38 @@ def _leader(observed: Observation) -> int:
 def _candidate(observed: Observation, *, replaces: bool) -> int:
     """Return the node to elect: the leader, or its best successor if the command `replaces` the leader.
 
-    Without a leader, return the voter with the longest log, which is the likeliest to win.
+    Without a leader, return the voter that is likeliest to win.
 
     Raises:
         CtlError: No such voter runs.
     """
-    if observed.leader is not None:
-        leader = observed.leader.node_id
-        others = [voter for voter in observed.membership.voters if voter != leader]
-        if not (replaces and others):
-            return leader
-        if able := observed.up_without(leader) or [*filter(observed.runs, others)]:
-            return best_successor(observed, able)
-        raise no_successor(observed)
+    if observed.leader is None:
+        return _likeliest_winner(observed)
+    leader = observed.leader.node_id
+    other_voters = [voter for voter in observed.membership.voters if voter != leader]
+    if not replaces or not other_voters:
+        return leader
+    if up := observed.up_without(leader):
+        return best_successor(observed, up)
+    if running := [voter for voter in other_voters if observed.runs(voter)]:
+        return best_successor(observed, running)
+    raise no_successor(observed)
+
+
+def _likeliest_winner(observed: Observation) -> int:
+    """Return the voter that is likeliest to win an election while there is no leader.
+
+    Voters that are up come first, then those with the newest log, then the fittest.
+
+    Raises:
+        CtlError: No voter runs.
+    """
     voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]
     if not voters:
         why, hint = no_leader(observed)
         raise CtlError("no_leader", why, hint=hint)
 
     def chance(voter: NodeStatus) -> tuple[bool, LogId, int]:
-        return observed.is_up(voter.node_id), voter.last_log or BEFORE_LOG, -voter.fitness
+        return observed.is_up(voter.node_id), voter.last_log or BEFORE_LOG, -voter.fitness  # a lower fitness is better
 
     return max(voters, key=chance).node_id

@@ -20,7 +20,7 @@ from raftctl.errors import CtlError, usage
 
 SETTINGS_FILE: Final = "node.toml"
 _RAFT_BELOW: Final = 2000
-"""The raft port is this much below the management port, unless the result would be a privileged port."""
+"""By default, the raft port is this much below the management port, unless that would be a privileged port."""
 _UNPRIVILEGED: Final = 1024
 _TYPED: Final = re.compile(
     r"(?:([0-9]{1,18})=)?(\[[^\]]+\]|[^:/=]+|[^/=]*::[^/=]*|(?:\w+:){7}\w+)(?::([0-9]{1,5})(?::([0-9]{1,5}))?)?"
@@ -61,7 +61,8 @@ class Machine(NamedTuple):
     @property
     def full(self) -> str:
         """The machine as `cluster new` takes it, without the id."""
-        return self.short if parse_machine(self.short).raft_port == self.raft_port else f"{self.management}:{self.raft_port}"
+        has_default_raft_port = parse_machine(self.short).raft_port == self.raft_port
+        return self.short if has_default_raft_port else f"{self.management}:{self.raft_port}"
 
     @property
     def is_local(self) -> bool:
@@ -76,9 +77,9 @@ def parse_machine(text: str) -> Machine:
     """
     found = _TYPED.fullmatch(text.strip().removeprefix("https://").rstrip("/"))
     if found is not None:
-        node_id, host, written, raft = found.groups()
-        port = int(written or MANAGEMENT_PORT)
-        raft_port = int(raft) if raft else _default_raft_port(port)
+        node_id, host, typed_port, typed_raft_port = found.groups()
+        port = int(typed_port or MANAGEMENT_PORT)
+        raft_port = int(typed_raft_port) if typed_raft_port else _default_raft_port(port)
         is_id_valid = node_id is None or int(node_id) > 0
         if is_id_valid and 0 < port < 65536 and 0 < raft_port < 65536:
             return Machine(int(node_id or 0), machine_host(host, "HOST"), port, raft_port)
@@ -100,8 +101,9 @@ def settings_of(cluster: str, machine: Machine, *, advertises: bool = False) -> 
     """
     listen = machine
     advertise = ""
-    # On its own machine, a name often resolves to a loopback address.
-    if not _is_address(machine.host) or (advertises and ":" not in machine.host):
+    is_ipv6 = ":" in machine.host
+    # A node must not listen on its name, because on its own machine that often resolves to a loopback address.
+    if not _is_address(machine.host) or (advertises and not is_ipv6):
         listen = machine._replace(host="0.0.0.0")  # noqa: S104 (TLS is required)
         advertise = f'\n[advertise]\nraft = "{machine.raft}"\nmanagement = "{machine.url}"\n'
     return (
@@ -148,4 +150,5 @@ def with_tuning(settings: str, others: Iterable[Path]) -> str:
 
 
 def _is_address(host: str) -> bool:
+    """Return whether the host is an IPv6 address in brackets, an IPv4 address, or `localhost`."""
     return re.fullmatch(r"\[.*|[0-9.]+|localhost", host) is not None

@@ -105,16 +105,32 @@ def why_too_soon(session: Session, observed: Observation, node: int | None) -> s
         attempts = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
     except CtlError as error:
         return f"it is unknown when node {node} was last rebuilt: {error.message}"
-    needed = f"node {node} needed a rebuild less than {human_seconds(interval_s)} ago, in"
+    recent = _recent_attempt(session, observed, node, attempts, interval_s)
+    if recent is None:
+        return ""
+    return (
+        f"node {node} needed a rebuild less than {human_seconds(interval_s)} ago, in {recent}, "
+        "so check its disk and memory first"
+    )
+
+
+def _recent_attempt(
+    session: Session, observed: Observation, node: int | None, attempts: Sequence[PastRun], interval_s: float
+) -> str | None:
+    """Return the name of a run that has tried to repair the node within the interval, or None.
+
+    `attempts` are those that the cluster has recorded, and are dated by its clock. Any other run of this machine
+    is dated by the last change of its journal.
+    """
     if attempts and ClusterClock(session.client).now() - attempts[-1].at < dt.timedelta(seconds=interval_s):
-        return f"{needed} {attempts[-1]}, so check its disk and memory first"
+        return str(attempts[-1])
     recorded = {one.run for one in attempts}
     for run in read_runs():
         if run.run_id in recorded or not _is_ended_attempt(run, observed.cluster_id, node):
             continue
         if abs(time.time() - run.path.stat().st_mtime) < interval_s:
-            return f"{needed} run {run.run_id}, so check its disk and memory first"
-    return ""
+            return f"run {run.run_id}"
+    return None
 
 
 def _is_ended_attempt(run: RunFile, cluster_id: str, node: int | None) -> bool:
@@ -124,7 +140,7 @@ def _is_ended_attempt(run: RunFile, cluster_id: str, node: int | None) -> bool:
 
 
 def open_run(session: Session, observed: Observation) -> str | None:
-    """Return the latest of `open_runs` that can be resumed."""
+    """Return the id of the latest of `open_runs` that can be resumed."""
     return next((run.run_id for run in open_runs(session, observed) if run.next_commands), None)
 
 

@@ -175,6 +175,7 @@ def _members(metrics: RaftMetrics, page: _Page) -> None:
 
 
 def _service(metrics: RaftMetrics, compared: Comparison | None, page: _Page) -> None:
+    """Add whether the node can serve, and the result of its last scrub."""
     page.gauge("raft_recovering", "1 if the node was wiped and has not caught up yet.", metrics.recovery is not None)
     is_out = bool(metrics.out_of_service)
     page.gauge("raft_out_of_service", "1 if the state machine is damaged or not verified, so the node only votes.", is_out)
@@ -185,16 +186,17 @@ def _service(metrics: RaftMetrics, compared: Comparison | None, page: _Page) -> 
 
 
 def _tls(tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], page: _Page) -> None:
+    """Add the dates of the certificates, and the failed handshakes."""
     path = loaded.own.path(time.time())
-    # Of two intermediates with the same subject, the one that expires first is written last, and so
-    # is kept.
-    intermediates = {one.subject: one for one in sorted(path.intermediates, key=lambda one: -one.not_after)}
-    in_use = [("own", NOBODY, path.own)]
-    in_use += [("intermediate", NOBODY, one) for one in intermediates.values()]
+    # Two intermediates with the same subject would have the same labels, so only the one that expires first is kept.
+    latest_first = sorted(path.intermediates, key=lambda one: -one.not_after)
+    intermediates = {one.subject: one for one in latest_first}
+    labelled = [(_certificate_labels("own", path.own.subject), path.own)]
+    labelled += [(_certificate_labels("intermediate", one.subject), one) for one in intermediates.values()]
     if path.authority is not None:
-        in_use.append(("ca", NOBODY, path.authority))
-    in_use += [("peer", node_id, one) for node_id, one in tls.certificates_of(members).items()]
-    labelled = [({"which": which, "node": node, "subject": one.subject}, one) for which, node, one in in_use]
+        labelled.append((_certificate_labels("ca", path.authority.subject), path.authority))
+    for node_id, one in tls.certificates_of(members).items():
+        labelled.append((_certificate_labels("peer", one.subject, node_id), one))
     text = "When a certificate in use expires, as a Unix time. `which`: own, intermediate, ca or peer."
     page.gauges("raft_tls_not_after_seconds", text, [(labels, one.not_after) for labels, one in labelled])
     text = "When a certificate should be renewed: 30 days before expiry or at 75% of its lifetime, whichever is later."
@@ -206,6 +208,10 @@ def _tls(tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], page: _Pag
     page.gauges("raft_tls_trusted_not_after_seconds", "When each CA in tls.ca expires, in use or not.", trusted)
     refused = [({"port": port, "reason": reason}, count) for (port, reason), count in sorted(tls.refused.items())]
     page.counters("raft_tls_refused_total", "Failed TLS handshakes.", refused)
+
+
+def _certificate_labels(which: str, subject: str, node_id: NodeId = NOBODY) -> dict[str, object]:
+    return {"which": which, "node": node_id, "subject": subject}
 
 
 def _store(store: KeyValueStore, counts: Counts, page: _Page) -> None:

@@ -13,6 +13,9 @@ object. A column is a list of values, in one of these forms:
 - `[3, [shape, …], [column], [length, …]]`: objects without fields, whose parts follow each other in
   one column.
 
+The code calls these forms `VALUES`, `PICKED`, `TABLE` and `RAGGED`. As in exact.py, the *fields* of an
+object are its named attributes, and its *parts* are its contents, such as the items of a list.
+
 Objects in columns have no numbers, so a result in which one of them occurs twice cannot have this
 form. The form never reaches a log, a snapshot or a digest, and `Reader` refuses it.
 """
@@ -66,17 +69,23 @@ class ColumnWriter(Writer):
     def _add_slice(self, part: list[Any]) -> bool:
         if super()._add_slice(part):
             return True
-        has_rows = len(part) >= ROWS_MIN * len({*map(type, part)})
-        if has_rows:
+        type_count = len({*map(type, part)})
+        is_worth_a_column = len(part) >= ROWS_MIN * type_count
+        if is_worth_a_column:
             self._tokens.append((COLUMN, self._column(part, LEVELS_MAX)))
-        return has_rows
+        return is_worth_a_column
 
     def _column(self, values: list[Any], levels: int) -> tuple[Any, ...]:
-        """Return a column of values in the form that suits them. It may nest `levels` further columns."""
+        """Return a column of values in the form that suits them. It may nest `levels` further columns.
+
+        Plain values stay as they are. Values that differ in their class, or in the names in their `__dict__`,
+        are split into groups that do not. A constant, such as a member of an enum, is encoded only once.
+        """
         types = {*map(type, values)}
-        containers = set[int]()
-        if types <= kinds.SCALARS or (types & {list, dict} and are_plain(values, containers, levels, LENGTH_MAX)):
-            self._require_unique(containers)
+        container_addresses = set[int]()  # filled by `are_plain`
+        has_containers = list in types or dict in types
+        if types <= kinds.SCALARS or (has_containers and are_plain(values, container_addresses, levels, LENGTH_MAX)):
+            self._require_unique(container_addresses)
             return VALUES, values
         if len(types) > 1:
             return self._grouped(values, [*map(type, values)], levels)
@@ -84,14 +93,18 @@ class ColumnWriter(Writer):
         kind = kinds.kind_of(cls)
         if kind is None or kind is kinds.PATTERN or cls is Foreign or not levels:
             raise ValueError("a value has no form as a column")
-        dicts = [value.__dict__ for value in values] if kinds.layout_of(cls) and hasattr(values[0], "__dict__") else []
+        has_fields_in_dict = kinds.layout_of(cls) and hasattr(values[0], "__dict__")
+        dicts = [value.__dict__ for value in values] if has_fields_in_dict else []
+        # `tuple` of a dictionary gives its names, so this counts the objects that have the names of the first.
         differ_in_names = dicts and countOf(map(tuple, dicts), tuple(dicts[0])) < len(dicts)
         if differ_in_names:
             return self._grouped(values, [*map(tuple, dicts)], levels)
         if kinds.has_identity(cls):
             self._require_unique([*map(id, values)])
         elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):  # a few constants, many times each
-            keys = [*map(methodcaller("__getinitargs__") if cls is timezone else id, values)]
+            # Equal `timezone`s may be separate objects, so they are told apart by their offset and name.
+            key_of: Any = methodcaller("__getinitargs__") if cls is timezone else id
+            keys = [*map(key_of, values)]
             distinct = dict(zip(keys, values, strict=True))
             positions = dict(zip(distinct, count()))
             constants = self._objects(cls, kind, [*distinct.values()], [], levels - 1)
@@ -110,7 +123,11 @@ class ColumnWriter(Writer):
         return PICKED, positions, [self._column(group, levels) for group in groups.values()]
 
     def _objects(self, cls: Any, kind: Kind, values: list[Any], dicts: list[Any], levels: int) -> tuple[Any, ...]:
-        """Encode objects that have the same class and the same names in their `dicts`, if any."""
+        """Encode objects that have the same class and the same names in their `dicts`, if any.
+
+        The usual result is a table with a column for each field, followed by a column for each part. Datetimes,
+        decimals and UUIDs have columns of their own. Containers that do not suit a table are ragged.
+        """
         slots = {name: [*map(attrgetter(name), values)] for name in slots_of(cls)}  # an empty slot raises an error
         fields = {}
         for name in fields_of(values[0]):
@@ -128,20 +145,22 @@ class ColumnWriter(Writer):
             rows = values if cls in (list, tuple) else [*map(tuple, map(kind.parts, values))]
             lengths = [*map(len, rows)]
             # A column for each part suits only many immutable rows of the same short length, like tuples.
-            if not fields and (kind.fill or len({*lengths}) > 1 or lengths[0] > len(rows)):
+            is_mutable = kind.fill is not None
+            if not fields and (is_mutable or len({*lengths}) > 1 or lengths[0] > len(rows)):
                 return RAGGED, shapes, [self._column([*chain.from_iterable(rows)], levels)], lengths
             columns += map(list, zip(*rows, strict=True))
         return TABLE, shapes, [self._column(column, levels) for column in columns]
 
     def _shapes_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
         """Return the shape of each object, which depends on the fields that have their defaults."""
+        # For each field that has a default, this lists whether each object has that default.
         at_default = [
             [type(value) is type(default) and value == default for value in fields[name]]
             for name, (_, default, _) in declared_fields(cls).items()
             if default is not NO_DEFAULT and name in fields
         ]
         # Objects with the same fields at their defaults have the same shape, so one example of each is enough.
-        keys = [*zip(*at_default, strict=True)] or [()]
+        keys = [*zip(*at_default, strict=True)] or [()]  # without defaults, all objects share the empty key
         examples = dict(zip(keys, values, strict=False))
         shapes = {key: self._shape(cls, kind, fields_of(value)) for key, value in examples.items()}
         return [*map(shapes.__getitem__, keys)] if at_default else [shapes[()]] * len(values)
@@ -175,6 +194,7 @@ class ColumnReader(Reader):
             drops_fields = any(self.shapes[shape].dropped for shape in {*items})
             if not drops_fields and (built := _built(self.shapes[items[0]], columns)):
                 return built
+            # Zipping with `items` gives each object a row, even if the table has no columns.
             rows = (row for _, *row in zip(items, *columns, strict=True))
         else:
             raise ValueError("a column has an unknown form or a wrong length")
@@ -182,7 +202,11 @@ class ColumnReader(Reader):
 
 
 def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
-    """Return the objects of a table, or None if they have to be built one by one, for example to get defaults."""
+    """Return the objects of a table, or None if they have to be built one by one, for example to get defaults.
+
+    This is a shortcut for the classes whose instances a loop in C can build: ordinary objects, tuples, datetimes,
+    structs, and a few classes whose constructor takes the columns as its arguments.
+    """
     cls = shape.cls
     if cls is None or not columns:
         return None
@@ -199,10 +223,15 @@ def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
                 assignments = map(setitem, dicts, repeat(name), column)
             deque(assignments, maxlen=0)  # consumes the iterator, so the loop runs in C
         return values
-    if shape.kind.name == "tuple" and not shape.fields and len(getattr(cls, "_fields", columns)) == len(columns):
-        return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]
-    if cls is datetime and not any(columns[-1]):  # `fold` is no positional argument
+    if shape.kind.name == "tuple" and not shape.fields:
+        # A named tuple needs one column for each of its `_fields`. Any other tuple takes any number.
+        has_right_length = len(getattr(cls, "_fields", columns)) == len(columns)
+        if has_right_length:
+            return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]
+    # The last column of a datetime is `fold`. It cannot be passed by position, so it must be 0, its default.
+    if cls is datetime and not any(columns[-1]):
         return [*map(cls, *columns[:-1])]
-    if shape.kind is STRUCT and cls.__match_args__ == cls.__struct_fields__ == (*shape.fields,):  # no keyword-only field
+    # `__match_args__` leaves out keyword-only fields, so this means that the columns can be passed by position.
+    if shape.kind is STRUCT and cls.__match_args__ == cls.__struct_fields__ == (*shape.fields,):
         return None if hasattr(cls, "__post_init__") else [*map(cls, *columns)]
     return [*map(cls, *columns)] if cls in (Decimal, UUID, date, timedelta) else None

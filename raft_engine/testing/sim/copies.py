@@ -46,6 +46,7 @@ from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SavedDisk, SimNode, Wiped
 from raft_engine.testing.sim.operators import Operators
 from raft_engine.testing.sim.rejoin_tracking import COPIED, Returns
+from raft_engine.types.membership import Membership
 
 NUMBERS_EACH: Final = 1_000_000
 """The range of file numbers that each copy has to itself."""
@@ -88,9 +89,13 @@ class Copies:
     # -- copies ------------------------------------------------------------------------------------
 
     def _copy(self, serial: int, dice: random.Random) -> None:
-        """Copy a directory now and put the copy in its place later, mostly at the worst moment."""
+        """Copy a directory now, and put the copy back later if the limits allow it then.
+
+        The dice decide whether the node is shut down before it is copied, whether a `WorstMoment` is prepared,
+        and whether the original directory returns after the node has run on the copy for a while.
+        """
         node = self._any_node(dice)
-        delay = dice.random() ** 2 * 3000
+        delay_ms = dice.random() ** 2 * 3000
         stops_first = dice.random() < 0.3
         at_worst_moment = dice.random() < 0.7
         original_returns = dice.random() < 0.5
@@ -101,16 +106,15 @@ class Copies:
         moment = None
         if at_worst_moment and leader is not None and leader is not node:
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
-        is_clean_copy = False
-        if stops_first:
-            is_clean_copy = self._shut_down_cleanly(node)
+        is_clean_copy = stops_first and self._shut_down_cleanly(node)
         image = self._copied(node)
-        me = node.me
+        copied_peer = node.me
         if node.engine is None:
             self._simulation.at(dice.random() * 300, lambda: self._simulation.restart(node))
 
         def put_back() -> None:
-            if node.me != me or self._simulation.chaos.is_over or not self._may_forget(node, alone=is_clean_copy):
+            has_new_incarnation = node.me != copied_peer
+            if has_new_incarnation or self._simulation.chaos.is_over or not self._may_forget(node, alone=is_clean_copy):
                 if moment is not None:
                     moment.end()
                 return
@@ -127,7 +131,7 @@ class Copies:
                 moment.strike()
 
         writes_ms = WORST_MOMENT_WRITES_MS if at_worst_moment else 0.0
-        self._simulation.at(delay + writes_ms, put_back)
+        self._simulation.at(delay_ms + writes_ms, put_back)
 
     def put_original_back(
         self, node: SimNode, image: SavedDisk, original: SavedDisk, dice: random.Random, tries: int = 20
@@ -163,6 +167,7 @@ class Copies:
         moment.strike()
 
     def _may_be_outdated(self, node: SimNode) -> bool:
+        """Return whether the limits allow putting back an original whose copy has participated."""
         return self._is_known_to_all(node) and self._may_forget(node, alone=True)
 
     def _is_known_to_all(self, node: SimNode) -> bool:
@@ -270,7 +275,7 @@ class Copies:
     # -- wipes and machines ------------------------------------------------------------------------
 
     def _undo(self, serial: int, dice: random.Random) -> None:
-        """Restore the data that a random wipe has retired, if the node permits it."""
+        """Restore the data that one of a random node's wipes has retired, if the node permits it."""
         node = self._any_node(dice)
         roll = dice.random()
         if not self._is_sound(node):
@@ -375,6 +380,7 @@ class Copies:
             self._operators.lose(node, self._chance)
 
     def _is_alone(self, node: SimNode) -> bool:
+        """Return whether the node is down, or knows no other voter."""
         return node.engine is None or not node.state.membership.voters() - {node.me}
 
     def _knows_no_member(self, node: SimNode) -> bool:
@@ -399,21 +405,30 @@ class Copies:
         return not (node.under_repair or node.broken or node.is_rotten or node.needs_reboot or node.takes_no_part)
 
     def _may_forget(self, node: SimNode, *, alone: bool) -> bool:
-        """Return whether the limits allow one more copy. With `alone`, there must be no other copy."""
+        """Return whether the limits allow the node to lose data. With `alone`, no other node may lack any."""
         nodes = self._simulation.nodes
-        states = [other.state for other in nodes.values() if other.engine is not None]
-        memberships = [stored.membership for state in states for stored in state.memberships]
+        memberships = self._memberships_in_use()
         configs = [config for membership in memberships for config in membership.configs]
         if not configs or not self._is_sound(node):
             return False
         if any(other.broken or other.is_rotten for other in nodes.values()):
             return False
-        members = {peer for membership in memberships for peer in membership.members()}
-        if any(nodes[peer.node_id].me != peer for peer in members):
+        if self._names_other_incarnation(memberships):
             return False
         minority = min((len(config) - 1) // 2 for config in configs)
         at_risk_max = min(minority, 1) if alone else minority
-        return sum(map(_may_lack_data, nodes.values())) < at_risk_max
+        at_risk = sum(map(_may_lack_data, nodes.values()))
+        return at_risk < at_risk_max
+
+    def _memberships_in_use(self) -> list[Membership]:
+        """Return the memberships that the running nodes hold, whether committed or not."""
+        states = [node.state for node in self._simulation.nodes.values() if node.engine is not None]
+        return [stored.membership for state in states for stored in state.memberships]
+
+    def _names_other_incarnation(self, memberships: list[Membership]) -> bool:
+        """Return whether a membership names an incarnation that its node does not have."""
+        members = {peer for membership in memberships for peer in membership.members()}
+        return any(self._simulation.nodes[peer.node_id].me != peer for peer in members)
 
 
 def _may_lack_data(node: SimNode) -> bool:
