@@ -168,11 +168,10 @@ def _content(path: Path) -> bytes:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
-        where = _owner_and_mode(path)
-        raise TlsFileError(
-            f"{path} cannot be read: {error.strerror}{f' ({where})' if where else ''}",
-            "correct the path, or its owner and mode",
-        ) from error
+        why = f"{path} cannot be read: {error.strerror}"
+        if permissions := _owner_and_mode(path):
+            why += f" ({permissions})"
+        raise TlsFileError(why, "correct the path, or its owner and mode") from error
     if len(data) > FILE_BYTES_MAX:
         raise TlsFileError(
             f"{path} has more than {FILE_BYTES_MAX // 1024} KiB", "check the path, because this is probably the wrong file"
@@ -393,22 +392,22 @@ def _distrusted(
 
 
 def _dated(other: str, own: Credentials, theirs: Certificate | None, now: float, *, has_ended: bool) -> str:
-    """Return which certificate on the path of `other` has expired, or is not valid yet.
+    """Say which certificate on the path of `other` has expired (`has_ended`), or is not valid yet.
 
-    `ssl` does not reveal the intermediates that `other` has sent, but they are often the same as
-    this side's.
+    `ssl` does not reveal the intermediates that `other` has sent. They are often the same as this
+    side's, so the path is built with this side's intermediates.
     """
     state = "expired" if has_ended else "is not valid yet"
     if theirs is None:
         return f"the certificate of {other}, or one that vouches for it, {state}; {_clock(now)}"
     path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
-    one = path.first_to_end if has_ended else path.last_to_begin
-    if one.is_valid_at(now):
+    suspect = path.first_to_end if has_ended else path.last_to_begin
+    if suspect.is_valid_at(now):  # then the fault is in an intermediate that only `other` has
         above = f"the intermediate certificate {path.certificates[-1].issuer} that it sends, or one above that,"
         return f"the certificate of {other} is valid, but {above} {state}; {_clock(now)}"
-    when = f"expired on {utc(one.not_after)}" if has_ended else f"is not valid before {utc(one.not_before)}"
-    where = f" (in {own.ca})" if one is path.authority else ""
-    return f"{path.name_of(one)} of {other}{where} {when}; {_clock(now)}"
+    when = f"expired on {utc(suspect.not_after)}" if has_ended else f"is not valid before {utc(suspect.not_before)}"
+    where = f" (in {own.ca})" if suspect is path.authority else ""
+    return f"{path.name_of(suspect)} of {other}{where} {when}; {_clock(now)}"
 
 
 def _clock(now: float) -> str:
@@ -416,7 +415,10 @@ def _clock(now: float) -> str:
 
 
 def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanation:
-    """Explain why `other` refuses the certificate of this side."""
+    """Explain why `other` refuses the certificate of this side.
+
+    If `own` has no certificate, the explanation leaves out the dates, the names and the issuer.
+    """
     path = own.path(now) if own.chain else None
     clock = _clock(now)
     mine = path.own if path else None

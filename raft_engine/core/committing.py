@@ -52,25 +52,29 @@ def apply_ready(state: RaftState, out: Outbox) -> None:
 
 
 def on_applied(state: RaftState, upto: LogId, results: list[object], out: Outbox) -> None:
-    """Answer the writes among the applied entries."""
+    """Advance the applied index to `upto`, apply further entries, and answer the applied writes.
+
+    `results` has one item for each entry of the batch, which ends at `upto`.
+    """
     if upto.index <= state.applied.index:
         return  # these entries were applied before a snapshot replaced the state machine
     state.applied = upto
     leader = state.leader
     if leader is not None:
         while leader.unapplied and leader.unapplied[0][0] <= upto.index:
-            leader.unapplied_bytes -= leader.unapplied.popleft()[1]
+            _last_index, size = leader.unapplied.popleft()
+            leader.unapplied_bytes -= size
     if state.apply_submitted < state.committed:
         apply_ready(state, out)
-    writes = state.writes
+    writes = state.writes  # (index, ticket), in the order of the log
     if writes and writes[0][0] <= upto.index:
-        first = upto.index - len(results) + 1
+        first_applied = upto.index - len(results) + 1
         first_write = writes[0][0]
         log_ids = state.log.between(first_write, upto.index)
         answers: list[tuple[Ticket, LogId, object]] = []
         while writes and writes[0][0] <= upto.index:
             index, ticket = writes.popleft()
-            answers.append((ticket, log_ids[index - first_write], results[index - first]))
+            answers.append((ticket, log_ids[index - first_write], results[index - first_applied]))
         out.push(RespondWrites(answers))
 
 

@@ -103,22 +103,27 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
 
     Only the answer to the current request counts. An answer to an earlier request, or to a request
     from before a restart, may be out of date.
+
+    An answer with the index 0 is a refusal by a node that does not lead. A waiting read has the index
+    0 until it gets its read index.
     """
     if response.request_id != state.read_question or not state.read_question:
         return
     state.read_question = 0
-    if response.index == 0 and response.leader == NOBODY:
+    is_refused = response.index == 0
+    if is_refused and response.leader == NOBODY:
         # The leader has just lost or transferred leadership. The next leader answers these reads,
         # or they are requested again.
         return
     asked = [number for number, read in state.read_waiters.items() if number <= response.request_id and not read.index]
     for number in asked:
-        if response.index == 0:
+        if is_refused:
             out.respond_reads(state.read_waiters.pop(number).tickets, _not_leader(state, response.leader))
         else:
             state.read_waiters[number].index = response.index
     if asked:
         serve_reads(state, out)
+    # The reads that arrived after the request need a request of their own (rule 4).
     if state.leader is None and any(not read.index for read in state.read_waiters.values()):
         _ask_leader(state, now, out)
 
@@ -188,9 +193,10 @@ def _confirmed_round(leader: LeaderState) -> int:
 
 
 def _answer(state: RaftState, number: int, requester: PeerId | None, index: int, out: Outbox) -> None:
-    """Give the reads `number` their read index, here or at the follower `requester`.
+    """Pass on a read index, to the follower `requester` or, if that is None, to reads of this node.
 
-    Local callers are answered by `serve_reads`, once that index is applied.
+    `number` is the id of the follower's request, or the key in `state.read_waiters`. Local callers are
+    answered by `serve_reads`, once that index is applied.
     """
     if requester is not None:
         out.push(SendMessage(requester, ReadIndexResponse(number, LogIndex(index), state.me.node_id)))
@@ -230,8 +236,8 @@ def _end_wait(state: RaftState, number: int, out: Outbox) -> None:
 
 
 def _confirmed_by(state: RaftState, leader: LeaderState, number: int) -> dict[str, object]:
-    """Return the voters, and those that have answered the round of this read (openraft
-    `QuorumNotEnough`).
+    """Return the voters as `cluster`, and those that have answered the round of this read as `got`
+    (openraft `QuorumNotEnough`).
     """
     round_ = next((read.round for read in leader.reads if read.number == number and read.requester is None), None)
     voters = state.membership.voters()

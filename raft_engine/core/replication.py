@@ -7,8 +7,8 @@ Rules:
 3. The answer of a target counts only in the session of its request, and only for the incarnation
    that the configuration names.
 4. A target that lacks an entry which it acknowledged has lost a part of its log. With permission
-   its replication starts over; otherwise it is excluded from every quorum. The commit index never
-   decreases.
+   (`Progress.is_armed`) its replication starts over; otherwise it is *fenced*, that is, excluded
+   from every quorum. The commit index never decreases.
 5. If a target holds entries of this leader's term that this leader never sent, another run of this
    node led the term. This node's disk or memory was then restored from an older state, so the node
    stops. To detect this, a target reports the end of its log after it connects, before it is sent
@@ -52,12 +52,16 @@ answer to an older round renews no lease."""
 
 
 def on_writes_requested(state: RaftState, writes: list[ClientWrite], now: Millis, out: Outbox) -> None:
-    """Append client writes, or refuse them."""
+    """Append client writes, hold them, or refuse them.
+
+    Writes are held, up to `api_channel_size` of them, while leadership is transferred. That lasts from
+    the start of the transfer until this node knows the next leader, so it may no longer lead.
+    """
     leader = state.leader
     if leader is None:
-        held = state.handed_over
-        if held is not None and len(held.writes) + len(writes) <= state.config.api_channel_size:
-            held.writes.extend(writes)
+        handed_over = state.handed_over
+        if handed_over is not None and len(handed_over.writes) + len(writes) <= state.config.api_channel_size:
+            handed_over.writes.extend(writes)
             return
         refusal: Refusal | None = state.refuse_not_leader()
     elif leader.transfer is not None and len(leader.held_writes) + len(writes) <= state.config.api_channel_size:
@@ -165,7 +169,7 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
         durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
         agreed = int(highest_agreed(durable))
     if agreed <= state.committed or agreed < leader.first_index:
-        return
+        return  # there is nothing new, or the entry belongs to an earlier term (rule 1)
     commit_upto(state, agreed, out)
     for progress in leader.progress.values():
         idle = not progress.inflight and progress.mode is Mode.REPLICATE
@@ -414,6 +418,8 @@ def _on_conflict(state: RaftState, progress: Progress, response: AppendResponse,
     if response.check:
         _on_revert(state, progress, response.last, now, out)
     elif conflict > progress.promised and progress.mode in {Mode.PROBE, Mode.REPLICATE}:
+        # The logs can agree only before the conflict, within the target's log, and at an entry whose term
+        # is not above that of `response.last`. The terms of purged entries are unknown.
         may_agree_at = min(conflict - 1, response.last.index)
         if may_agree_at >= state.log.purged.index:
             may_agree_at = state.log.last_at_or_below(may_agree_at, response.last.term).index

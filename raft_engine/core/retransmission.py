@@ -7,8 +7,10 @@ Rules:
    durable, or reports a conflict if they never arrived.
 3. For a snapshot, that request is the first byte of the unanswered chunk. If the target then has just
    one byte more, the chunk was lost (`snapshot_sending`).
-4. Requests that defer a purge are given up when their target has stored nothing for `stall_timeout_ms`.
-   An operator waits only one election timeout for a target that does not even answer heartbeats.
+4. A purge waits for the requests in flight that need its entries (`purging`). The leader gives those
+   requests up when their target has stored nothing for `stall_timeout_ms`. If an operator waits for the
+   purge, it also gives them up when the target has answered nothing, not even a heartbeat, for the
+   longest election timeout.
 Nodes of every release answer both requests, which are ordinary messages.
 Source: etcd `raft.go` (the empty `MsgApp`); RFC 8985 (tail loss probe).
 """
@@ -56,9 +58,9 @@ def _ask_about_entries(state: RaftState, leader: LeaderState, progress: Progress
 
 
 def _blocks_purge(state: RaftState, progress: Progress, now: Millis) -> bool:
-    """Return whether a purge has waited long enough for the target (rule 4)."""
+    """Return whether the target holds up a purge, and has done so for too long (rule 4)."""
     if state.purge_upto.index <= max(state.purge_submitted.index, progress.matching):
-        return False
+        return False  # no purge waits, or the target already holds the entries to be purged
     is_silent = progress.heard_at is None or now >= progress.heard_at + state.config.election_timeout_max_ms
     if is_silent and state.purge_waiters:
         return True

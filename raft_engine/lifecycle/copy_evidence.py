@@ -93,19 +93,24 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
     configurations = (newest, newest)  # the committed and the newest one, which the files do not tell apart
     answers: dict[PeerId, Recollection] = {}
     asked: set[PeerId] = set()
-    while whom := voters_to_ask(me, configurations, answers) - asked:
-        asked |= whom
-        replies = await asyncio.gather(*(reply_of(peer.node_id) for peer in whom))
-        for peer, reply in zip(whom, replies, strict=True):
+    # An answer may name voters that the directory does not know. They are asked in the next round.
+    while unasked := voters_to_ask(me, configurations, answers) - asked:
+        asked |= unasked
+        replies = await asyncio.gather(*(reply_of(peer.node_id) for peer in unasked))
+        for peer, reply in zip(unasked, replies, strict=True):
+            # A reply from another node or incarnation at that address is ignored.
             if reply is not None and reply.recollection is not None and (reply.node_id, reply.incarnation) == peer:
                 answers[peer] = reply.recollection
         for answer in answers.values():
             addresses |= _addresses(answer.membership)
+
     at_own_address = await asking_own_address
     is_running = at_own_address is not None and at_own_address.node_id == me.node_id
     silent = voters_to_ask(me, configurations, answers) - answers.keys()
     outdated = ""
     if identity.boots:
+        # Only `outdated` is needed, and it does not depend on the hard state. `was_running` is the cautious
+        # case, in which the answers of voters that are themselves on copies do not count.
         outdated = judge(me, HardState(), last, configurations, identity.boots, answers, was_running=True).outdated
     return Evidence(
         last=last,

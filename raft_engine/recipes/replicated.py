@@ -358,21 +358,28 @@ class Replicated(ServedMachine):
         call = decoded(data)
         keeps_plain = self.raft_state.keeps_plain_calls
         if isinstance(call, ExactCall):
+            # A cluster that keeps plain calls accepts the exact form only for built-in queries.
             if keeps_plain and not getattr(self._raft_queries.get(call.name), "is_built_in", False):
                 raise PlainOnly(KEEPS_PLAIN)
             check_fit(self.raft_codec, call, members, is_command=False)
             what: Method[..., Any] = self._raft_queries[call.name]
         else:
             what = plain_method(self.raft_codec, call, members, is_command=False)
+
         try:
-            typed = (
-                self.raft_codec.arguments(call) if isinstance(call, ExactCall) else what.checked(call.arguments, len(data))
-            )
+            if isinstance(call, ExactCall):
+                typed = self.raft_codec.arguments(call)
+            else:
+                typed = what.checked(call.arguments, len(data))
         except Exception as error:
             raise Rejected(f"the state machine refuses the query: {error}") from error
+
         leases = self.raft_state.leases
         try:
-            leases.ignores_clock = isinstance(call, ExactCall) and call.program == WATCHED and self.raft_state.is_recorded
+            # A query has no program, so that field holds an option. A watched query judges leases only by
+            # their recorded ages, on which all nodes agree.
+            is_watched = isinstance(call, ExactCall) and call.program == WATCHED
+            leases.ignores_clock = is_watched and self.raft_state.is_recorded
             run = functools.partial(what.run, typed=typed)
             result = self.raft_reading(run) if keeps_plain else self._raft_in_context(self.raft_reading, run)
             return Reply(self._raft_encoded(result, call))
@@ -428,7 +435,10 @@ class Replicated(ServedMachine):
         if data == OPEN:
             return
         numbered = split_data(data)
-        call = decode_any_call(data if numbered is None else numbered[3])
+        call_data = data
+        if numbered is not None:
+            _session, _serial, _floor, call_data = numbered
+        call = decode_any_call(call_data)
         if isinstance(call, ExactCall):
             if not call.program:
                 raise ValueError("no member has checked the arguments")
@@ -461,10 +471,11 @@ class Replicated(ServedMachine):
         numbered = split(entry)
         sessions = self.raft_state.sessions
         if numbered is None:
-            if entry.data != OPEN:
-                return self._raft_run(decode_any_call(entry.data), entry.index)
-            sessions.open(entry.index)
-            return int(entry.index)
+            if entry.data == OPEN:
+                sessions.open(entry.index)
+                return int(entry.index)  # the id of the new session
+            return self._raft_run(decode_any_call(entry.data), entry.index)
+
         session, serial, floor, data = numbered
         call = decode_any_call(data)
         is_answered, kept = sessions.find(session, serial, floor)
@@ -474,8 +485,10 @@ class Replicated(ServedMachine):
             if isinstance(result, Failure):
                 self._raft_failures[session, serial] = result
                 if len(self._raft_failures) > FAILURES_MAX:
-                    del self._raft_failures[next(iter(self._raft_failures))]
+                    oldest = next(iter(self._raft_failures))
+                    del self._raft_failures[oldest]
             return result
+
         # The write is not applied now. Rebuild the outcome of its first attempt, if that is still known.
         if isinstance(kept, Expired):
             return kept
@@ -488,13 +501,19 @@ class Replicated(ServedMachine):
         return outcome
 
     def _raft_run(self, call: Call | ExactCall, index: int) -> object:
-        """Apply a call. With exact calls, return a `Reply` if the result can be encoded."""
+        """Apply a call.
+
+        Returns:
+            None for one of `_OWN_ENTRIES`, and a `Failure` if the command raised an exception. Otherwise the
+            command's result, either encoded in a `Reply` or as a copy that shares nothing with the state.
+        """
         state = self.raft_state
         if isinstance(call, Call) and call.name in _OWN_ENTRIES:
             self._raft_note(msgspec.convert(call.arguments, _OWN_ENTRIES[call.name]), index)
             return None
         # A member that cannot carry out the call must stop here, or its state would differ.
         what = self._raft_command(call)
+        # `aside` names the attributes that some member lacks. The tracker hides their values from the command.
         aside = self._raft_replay.set_aside_for(call, index) if isinstance(call, ExactCall) else ()
         typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
 
@@ -502,13 +521,13 @@ class Replicated(ServedMachine):
         self.index = index
         if not state.is_recorded:
             self._raft_has_run_plain = True
-        if state.code and state.programs.code and not what.is_built_in:
-            self._raft_has_recomputed = state.code not in state.programs.code.values()
-        is_exact = state.is_exact
-        if is_exact:
+        code_of_members = state.programs.code
+        if state.code and code_of_members and not what.is_built_in:
+            self._raft_has_recomputed = state.code not in code_of_members.values()
+        is_state_exact = state.is_exact  # this depends on the version of the state, not on the form of the call
+        if is_state_exact:
             what.make_repeatable(typed)
 
-        # `aside` names the attributes that some member lacks. The tracker hides their values from the command.
         is_tracked = bool(aside) or not what.is_built_in
         self.applying_thread = get_ident()
         try:
@@ -516,17 +535,18 @@ class Replicated(ServedMachine):
                 result = self._raft_in_context(what.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure(error)
-            if failure is None:
+            if failure is None:  # a fault of this node, which the other nodes do not have
                 raise
             if self._raft_has_recomputed and not what.is_built_in:
                 self._raft_replay.note_failure(call.name, index, error)
             return failure
         finally:
             self.applying_thread = None
-            if is_exact:
+            if is_state_exact:
                 state.after_command()
 
-        # Encode or copy the result now, before the next command can change the objects in it.
+        # Encode or copy the result now, before the next command can change the objects in it. It is copied if
+        # the entry is plain, if both the caller and the cluster use plain calls, or if it cannot be encoded.
         if isinstance(call, ExactCall) and not (call.wants_plain and state.keeps_plain_calls):
             with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
                 return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
@@ -562,7 +582,8 @@ class Replicated(ServedMachine):
         state = self.raft_state
         if report == Report(CALLS, PLAIN_VERSION) and state.version >= TRACKED:
             return  # a late report must not switch the cluster back to plain calls
-        if report.node != CLUSTER or not state.is_exact:  # nor may it lower the version of the state
+        is_late_for_state = report.node == CLUSTER and state.is_exact  # it could lower the version of the state
+        if not is_late_for_state:
             self.raft_versions[report.node] = report.version
         if not state.is_exact and self.raft_all_know(EXACT, report.members):
             state_reading.become_exact(state)
@@ -571,7 +592,8 @@ class Replicated(ServedMachine):
         return state_writing.snapshot(self.raft_state)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
-        is_emptied = last_log_id == BEFORE_LOG  # for the next engine of this process
+        # A restore to `BEFORE_LOG` resets the object, so that the next engine of this process can use it.
+        is_emptied = last_log_id == BEFORE_LOG
         if is_emptied and (names := self.raft_state.tracker.irreversible()):
             raise ConfigError(
                 f"{type(self).__name__}.{names[0]} can be neither stored nor reset, so a second engine in this process "

@@ -139,9 +139,12 @@ class State:
     def keeps_plain_calls(self) -> bool:
         """Whether calls, queries and locks behave as they did before 0.4.0."""
         if self.is_recorded:
+            # A state that is still at version 4 has exact calls, whatever was reported for `CALLS`.
             return self.versions.get(CALLS) == PLAIN_VERSION and self.version >= TRACKED
         if CALLS in self.versions:
             return True
+        # No choice is stored yet, so calls stay plain if a node has reported a version below 4.
+        # The negative keys hold the versions of the nodes.
         reports = self.versions.copy()  # another thread may apply a report meanwhile
         return any(key < 0 and version < RECORDED for key, version in reports.items())
 
@@ -150,6 +153,7 @@ class State:
         return bool(members) and all(self.versions.get(-node_id, 1) >= version for node_id in members)
 
     def all_know_sessions(self, members: Collection[int]) -> bool:
+        """Return whether all `members` know version 2, which has sessions. An open session proves that."""
         return len(self.sessions) > 0 or self.all_know(2, members)
 
     def methods(self, *, is_command: bool) -> Methods:
@@ -173,14 +177,18 @@ class State:
 
     @functools.cached_property
     def full_program(self) -> Program:
-        """The program of version 5. It adds what only a new object shows, and the changes made by helper functions."""
+        """The program of version 5: `interface` with three more fields, which `Program` explains.
+
+        `held` and `unstorable` come from the attributes of a new object. `indirect` comes from following each
+        command into its helper functions.
+        """
         held = sorted(self.tracker.first.keys() - self.interface.attributes)
         unstorable = sorted(self.tracker.unstorable)
         indirect = []
-        for command, direct in self.interface.changes.items():
+        for command, changed_directly in self.interface.changes.items():
             uses = used_by_commands(self.machine.__class__, command, deep=True)
             changed = uses.changed(self.types) | uses.own.intersection(held)
-            indirect += [(command, name) for name in changed.difference(direct)]
+            indirect += [(command, name) for name in changed.difference(changed_directly)]
         return msgspec.structs.replace(self.interface, held=held, unstorable=unstorable, indirect=sorted(indirect))
 
     @property
@@ -190,7 +198,8 @@ class State:
 
     def renamed(self, shape: Shape) -> Any:
         """Return the class that has replaced a class of a recorded program, or None."""
-        return self.names.find(self.programs.name_in(self.program, shape.name or "") or "")
+        current_name = self.programs.name_in(self.program, shape.name or "")
+        return self.names.find(current_name or "")
 
     @functools.cached_property
     def tracker(self) -> Tracker:

@@ -34,6 +34,8 @@ def plan_recovery(
 ) -> None:
     """Show the plan, and write it to the new file `to`.
 
+    A refused plan is shown too, but is not written. A dry run only checks that the file could be written.
+
     Raises:
         CtlError: `refused` if a check failed; `usage` if the input is invalid.
     """
@@ -45,21 +47,22 @@ def plan_recovery(
     plan = make_plan(choice, time.time())
     error = refusal(findings, f"recover cluster {choice.cluster}")
     warn_of(session, findings)
+    dry_run = session.flags.dry_run
     target = to if error is None else None
     if target is not None:
-        _write(path_of(target, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
-    written = None if session.flags.dry_run else target
+        _write(path_of(target, "--to", code="usage"), encode_plan(plan), dry_run=dry_run)
+    written_file = None if dry_run else target
+
     data = msgspec.to_builtins(plan, str_keys=True) | {
         "committed": msgspec.to_builtins(choice.committed),
         "level_until": choice.level_until,
         "loses_nothing": choice.loses_nothing and not plan.skips_damaged,
         "rules": list(findings),
-        "file": written,
+        "file": written_file,
         "changed": target is not None,
     }
-    session.output.show(
-        "recovery-plan", data, recovery_view(choice, written, is_refused=error is not None), names=[plan.chosen]
-    )
+    view = recovery_view(choice, written_file, is_refused=error is not None)
+    session.output.show("recovery-plan", data, view, names=[plan.chosen])
     if error is not None:
         raise error
 
@@ -96,7 +99,7 @@ def _entry(log_id: LogId) -> EntryId:
 
 
 def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
-    """Return the latest boot of each node, as far as any survivor knows it."""
+    """Return the latest start of each node, as far as any survivor knows it."""
     latest: dict[tuple[int, str], Start] = {}
     for report in reports:
         identity = report.identity

@@ -33,19 +33,14 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     reporting = _reported_settings(facts)
     everyone = {client for one in reporting.values() for client in one.clients}
     outdated = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
-    lacking: dict[tuple[str, ...], list[int]] = {}  # for each set of missing clients, the nodes that lack it
+
     for node, own in reporting.items():
-        missing = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
-        if not missing:
-            continue
-        if not own.clients:
+        if everyone and not own.clients:
             evidence = "accepts every client without a token, but other nodes require one"
             fix = Advice(_to_copy_tokens(facts, [node]), "set security.tokens in its node.toml")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
-            continue
-        if outdated and facts.has_tokens_file.get(node):
-            continue  # the node has the admin's tokens file, so any client that the node lacks was revoked
-        lacking.setdefault(missing, []).append(node)
+
+    lacking = _nodes_by_missing_clients(facts, everyone, outdated)
     for missing, nodes in lacking.items():
         evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
         yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, outdated or reporting))
@@ -57,6 +52,27 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     if outdated and (is_partly_revoked or not lacking):
         yield _outdated_tokens(facts, outdated, revoked)
     yield from _by_name(facts)
+
+
+def _nodes_by_missing_clients(
+    facts: DoctorInput, everyone: set[Client], outdated: Sequence[int]
+) -> dict[tuple[str, ...], list[int]]:
+    """Group the nodes that require tokens by the clients that they lack. Each client is given as `NAME (ROLE)`.
+
+    Args:
+        everyone: The clients that any node accepts.
+        outdated: The nodes whose tokens differ from the admin's tokens file.
+    """
+    lacking: dict[tuple[str, ...], list[int]] = {}
+    for node, own in _reported_settings(facts).items():
+        if not own.clients:
+            continue
+        if outdated and facts.has_tokens_file.get(node):
+            continue  # the node has the admin's tokens file, so any client that the node lacks was revoked
+        missing = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
+        if missing:
+            lacking.setdefault(missing, []).append(node)
+    return lacking
 
 
 def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence[str]) -> Diagnosis:
@@ -86,6 +102,7 @@ def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
         renew = in_folder(Command("cert client", name, renew=True, role=one.role), facts.certificate_folder)
         fix = Advice(renew, f"give {name} the new certificate and key", _to_copy_tokens(facts, ()))
         if facts.own_clients and one not in facts.own_clients:
+            # The admin's tokens file does not have this line, so it is enough to copy that file.
             fix = _to_copy_tokens(facts, _reported_settings(facts))
         yield Diagnosis(Severity.WARN if was_revoked else Severity.INFO, evidence, fix)
 

@@ -81,7 +81,8 @@ def machine_host(text: str, where: str) -> str:
     try:
         lacks_brackets = text.count(":") > 1 and "[" not in text and "/" not in text
         host = host_named(f"[{text}]" if lacks_brackets else text)
-        if re.fullmatch(r"\[.*|[0-9.]+", host):
+        looks_like_address = re.fullmatch(r"\[.*|[0-9.]+", host) is not None
+        if looks_like_address:
             address = ipaddress.ip_address(host.strip("[]"))
             if address.is_unspecified or "%" in host:
                 raise usage(f"{where}: {address} is not the address of one machine", hint)

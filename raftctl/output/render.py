@@ -190,11 +190,14 @@ class Output:
         """Write a document for each item; without an indent, on one line."""
         name = self._settings.context_name
         at = document.now()
-        plain = (document.with_advice(item, self.aim) for item in items)
-        if self.reports_change:
-            plain = (document.with_changed(one) for one in plain)
-        whole = (document.document(kind, name, one, self.warnings, at) for one in plain)
-        self._write("".join(document.as_text(one, indent=indent) + "\n" for one in whole))
+        texts = []
+        for item in items:
+            data = document.with_advice(item, self.aim)
+            if self.reports_change:
+                data = document.with_changed(data)
+            whole = document.document(kind, name, data, self.warnings, at)
+            texts.append(document.as_text(whole, indent=indent) + "\n")
+        self._write("".join(texts))
 
     def aim(self, hint: Hint) -> Advice:
         """Return the advice, with each recommended command aimed at this command's cluster.
@@ -207,8 +210,10 @@ class Output:
             if command.options.get("config") == "node.toml":  # the node is down, or too old to report its deployment
                 context = self._settings.context_or_none
                 return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
-            is_ours = command.program == Command.program and "help" not in command.options
-            return command.on_cluster(repeated_options(command.path, self._typed_options())) if is_ours else command
+            is_raftctl = command.program == Command.program  # subclasses of `Command` name other programs
+            if not is_raftctl or "help" in command.options:
+                return command
+            return command.on_cluster(repeated_options(command.path, self._typed_options()))
 
         return Advice(hint).with_commands(aimed)
 
@@ -219,22 +224,22 @@ class Output:
             endpoints = ",".join(self._settings.endpoints) if flags.endpoint else None
         except CtlError:  # an invalid URL may hold a password
             return {}
-        if flags.user is not None and ":" in flags.user:
+        if flags.user is not None and ":" in flags.user:  # advice must not repeat a password
             flags = flags.but(user=Placeholder("NAME" if flags.password_file else "NAME:PASSWORD"))
         return {"c": flags.context, "e": endpoints} | {name: getattr(flags, name) for name in _ACCESS}
 
     def _steps(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
         """Return advice with one step on each line, aligned after the label."""
         width = terminal_columns(stream) if stream.isatty() else _UNFOLDED
-        below = " " * len(label)
+        indent = " " * len(label)
         name = label.rstrip()
         painted = paint(name, tone, color=self._colors(stream)) + label.removeprefix(name)
         lines: list[str] = []
         for text, command in self.aim(hint).steps:
-            words = (below if lines else painted) + printable(text)
+            words = (indent if lines else painted) + printable(text)
             if text and command:
                 words += ": "
-            lines.append(folded_step(words, str(command or ""), width, f"{below}  "))
+            lines.append(folded_step(words, str(command or ""), width, f"{indent}  "))
         return "\n".join(lines)
 
     def _drawn(self, part: Part, stream: TextIO) -> str:
@@ -381,10 +386,10 @@ class Output:
 
     def _error_as_text(self, error: CtlError, summary: str, hint: Advice) -> None:
         # A failed check has a colon of its own, so even a single one gets its own line.
-        below = error.reasons if len(error.reasons) > 1 or error.code == "refused" else ()
-        first = f"{summary}:" if below else with_reasons(summary, error.reasons)
+        listed_reasons = error.reasons if len(error.reasons) > 1 or error.code == "refused" else ()
+        first = f"{summary}:" if listed_reasons else with_reasons(summary, error.reasons)
         self._write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(first)}", sys.stderr, "  "))
-        for reason in below:
+        for reason in listed_reasons:
             self._write_stderr(_fitted(f"  {printable(reason)}", sys.stderr, "    "))
         if hint:
             self._write_stderr(self._steps("hint: ", hint, sys.stderr, Tone.STRONG))

@@ -1,4 +1,12 @@
-"""Decides which settings a machine gets now, and which wait for the restart of its node."""
+"""Decides which settings a machine gets now, and which wait for the restart of its node.
+
+Four sets of settings are involved:
+
+- `present`: what the machine's node.toml holds before the installation.
+- `sent`: what the request asks for.
+- `wanted`: `sent` with the edits that were made on the machine. This is `Report.settings`.
+- `written`: what node.toml holds afterwards. It lacks the changes in `wanted` that wait for the restart.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +53,7 @@ def plan_settings(
         report.changes += [str(one) for one in differences if one.is_pending]
     if "node.toml" in request.files:
         record = replace(record, origins=origins_after(request, record, present, sent))
-    elif not record.pending:
+    elif not record.pending:  # no new settings were sent, and none were waiting
         return written, record
     return written, _with_sent(record, sent, written, report.settings)
 
@@ -53,7 +61,7 @@ def plan_settings(
 def _choose_settings(
     request: Request, present: Settings, record: Record, software: Software, report: Report
 ) -> Settings | None:
-    """Enter the intended settings into the report, and return those that were sent.
+    """Enter the wanted settings into the report, and return those that were sent.
 
     Return None if edits on the machine have made its file invalid. That file then stays as it is, and the
     credentials are still installed.
@@ -67,69 +75,80 @@ def _choose_settings(
     sent = parse_settings(request.files.get("node.toml", "")) or record.pending or record.sent or present
     if not (text or "node.toml" in request.files):
         raise InstallError(f"neither the machine nor {request.cluster}-{request.node}/ has a node.toml; use a new node id")
-    report.settings = settings = merged(present, sent, record.sent)
-    why = "it is not TOML" if text and not present else why_refused(settings)
+    wanted = merged(present, sent, record.sent)
+    report.settings = wanted
+    is_unreadable = bool(text) and not present
+    why = "it is not TOML" if is_unreadable else why_refused(wanted)
     if why:
+        # The fault is in the request if the sent settings are refused even without the machine's edits.
         if why_sent_refused := why_refused(sent):
             raise InstallError(f"the node would not start with these files ({why_sent_refused}); correct them")
-        report.settings = sent | settings
+        report.settings = sent | wanted
         report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why}); correct that file")
         return None
-    report.kept += [
-        f"{name} is {shown(settings.get(name))} in {SETTINGS_FILE}, instead of {shown(sent.get(name))}"
-        for name in differing(settings, sent)
-    ]
+    _report_kept_edits(wanted, sent, report)
     report.revoked += [
-        f"certificate {one}" for one in present.get("tls.refuse", ()) if one not in settings.get("tls.refuse", ())
+        f"certificate {one}" for one in present.get("tls.refuse", ()) if one not in wanted.get("tls.refuse", ())
     ]
     return sent
+
+
+def _report_kept_edits(wanted: Settings, sent: Settings, report: Report) -> None:
+    report.kept += [
+        f"{name} is {shown(wanted.get(name))} in {SETTINGS_FILE}, instead of {shown(sent.get(name))}"
+        for name in differing(wanted, sent)
+    ]
 
 
 def _put_settings(request: Request, present: Settings, service: Service, changes: Changes) -> Settings:
     """Add the change of node.toml that is due, and return the settings that the file then has."""
     report = changes.report
-    written = settings = report.settings
-    old = directory_of(present or settings)
-    new = directory_of(settings)
-    check_move(request, old, new, is_running=service.is_running)
-    if why := why_astray(request, new):
-        if old != new or not present:
+    wanted = report.settings
+    old_directory = directory_of(present or wanted)
+    new_directory = directory_of(wanted)
+    check_move(request, old_directory, new_directory, is_running=service.is_running)
+    if why := why_astray(request, new_directory):
+        # A `data_dir` that misses the data is an error if this request sets it, and a problem if it is set already.
+        if old_directory != new_directory or not present:
             raise InstallError(why)
         report.problems.append(why)
     if not present:
         changes.put(SETTINGS_FILE, as_plain_toml(request.files["node.toml"]))
-        return written
+        return wanted
 
-    if report.problems or not (request.switches or service.is_to_start(request)):
-        written = _without_restart(request, present, settings)
-    elif old != new and not service.is_new:
-        put_access(new, changes)
+    gets_all_now = not report.problems and (request.switches or service.is_to_start(request))
+    if gets_all_now:
+        written = wanted
+        if old_directory != new_directory and not service.is_new:
+            put_access(new_directory, changes)
+    else:
+        written = _without_restart(request, present, wanted)
     put_settings(present, written, changes)
     report.changes_credentials = any(name.startswith(RELOADED) for name in differing(present, written))
-    report.at_restart += described(written, settings)
+    report.at_restart += described(written, wanted)
     return written
 
 
-def _without_restart(request: Request, present: Settings, settings: Settings) -> Settings:
+def _without_restart(request: Request, present: Settings, wanted: Settings) -> Settings:
     """Return the present settings with the new [tls] and [security].
 
     A running node reloads these two sections. But if the present software does not accept them beside the present
     settings, or cannot check them, they wait for the restart too. Only `tls.refuse` is then installed, so that a
     refused certificate is locked out at once.
     """
-    reloaded = {name: settings.get(name) for name in differing(present, settings) if name.startswith(RELOADED)}
+    reloaded = {name: wanted.get(name) for name in differing(present, wanted) if name.startswith(RELOADED)}
     mixed = overlaid(present, reloaded)
     environment = current_environment()
     if reloaded and environment and why_invalid(mixed, intended(request, mixed), environment):
-        return overlaid(present, {"tls.refuse": settings.get("tls.refuse")}) if "tls.cert" in present else present
+        return overlaid(present, {"tls.refuse": wanted.get("tls.refuse")}) if "tls.cert" in present else present
     return mixed
 
 
-def _with_sent(record: Record, sent: Settings, written: Settings, intended_settings: Settings) -> Record:
+def _with_sent(record: Record, sent: Settings, written: Settings, wanted: Settings) -> Record:
     """Return the record that remembers these settings as the latest that were sent.
 
     A difference between node.toml and `Record.sent` counts as an edit on the machine. So a setting that waits for
     the restart keeps its old value in `Record.sent`, and its new value goes to `Record.pending`.
     """
-    waiting = {name: written.get(name) for name in differing(written, intended_settings)}
+    waiting = {name: written.get(name) for name in differing(written, wanted)}
     return replace(record, sent=overlaid(sent, waiting), pending=sent if waiting else {})

@@ -66,6 +66,8 @@ def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
     no `last_sent`. It keeps all its values, and gets only those `TUNING` settings that it does not set itself.
     If both sides have a list in `tls.refuse`, the lists are joined, so that no refused certificate is admitted again.
     """
+    # Without `last_sent`, every difference from `sent` counts as an edit. The `TUNING` settings are left out of
+    # that comparison, so that one which the machine lacks does not count as removed there.
     base = last_sent or {name: value for name, value in sent.items() if not name.startswith(TUNING)}
     edits = {name: present.get(name) for name in differing(present, base)} if present else {}
     refused_here = edits.get("tls.refuse") or []

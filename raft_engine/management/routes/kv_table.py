@@ -87,3 +87,4 @@ ALLOWED: Final = {
     path: ", ".join(sorted([row.method for row in KV_ENDPOINTS if row.path == path] + ["HEAD", "OPTIONS"])).encode()
     for path in (COLLECTION, ITEM)
 }
+"""The methods of each path, as the value of an `Allow` header."""

@@ -180,7 +180,7 @@ def place_of(text: str, where: str, number: int, key: str = "") -> str:
     """
     lines = _lines(text)
     first = lines[min(number, len(lines)) - 1]
-    end = lines[number] - 1 if number < len(lines) else None
+    end = lines[number] - 1 if number < len(lines) else None  # the last step ends with the file
     of_step = text.split("\n")[first - 1 : end]
     for at, line in enumerate(of_step, start=first):
         if key and re.match(rf"\s*\"?{key}\"?\s*=", line):
@@ -198,13 +198,16 @@ def _line_of(text: str, message: str) -> str:
 
 
 def _in_file_terms(message: str) -> str:
-    """Return the error message in the terms of the file format."""
+    """Return an error message of msgspec in the terms of the file format.
+
+    Such a message ends with a path if the error is not at the top level, as in "… - at `$.steps[0].nodes`".
+    """
     what, _, path = message.partition(" - at `$")
     step = re.match(r"\.steps\[(\d+)\]\.?", path)
-    word = (path[step.end() :] if step else path).strip(".`")
+    key = (path[step.end() :] if step else path).strip(".`")
     where = f"step {int(step[1]) + 1}" if step else "the runbook"
-    if word:
-        where += f", {word}"
+    if key:
+        where += f", {key}"
     missing = _MISSING.search(what)
     unknown = re.search(r"unknown field `(.+)`", what)
     if missing is not None:
@@ -220,23 +223,29 @@ def _hint(message: str) -> str:
     missing = _MISSING.search(message)
     if missing is not None:
         return _EXAMPLES.get(missing[1], "")
-    return f"keys of a step: {', '.join(sorted(_step_words()))}" if "unknown field" in message else ""
+    return f"keys of a step: {', '.join(sorted(_step_keys()))}" if "unknown field" in message else ""
 
 
-def _step_words() -> set[str]:
+def _step_keys() -> set[str]:
     return {field.encode_name for field in msgspec.structs.fields(StepEntry)}
 
 
 def _check(step: StepEntry, names: set[str], place: Callable[[str], str]) -> None:
-    """Check one step. `place` returns the position of a key of this step, for messages."""
+    """Check one step.
+
+    Args:
+        names: The placeholders of the runbook. Only a step with `nodes` may use `node`.
+        place: Returns the position of a key of this step, for messages. For "", it returns that of the step.
+    """
+    # An unknown action is reported at the key `do`, and missing or surplus keys at the step's header.
     _check_keys(step, place("" if step.do in ACTIONS else "do"))
     _check_until(step, place("until"))
     if step.time_limit is not None:
         parse_duration(step.time_limit, f"{place('time-limit')}: time-limit", code="config")
     known = names if step.nodes is not None else names - {"node"}
-    for word in ("nodes", "upto", "run", "undo", "say", "driver"):
-        _check_template(getattr(step, word), known, f"{place(word)}: {word}", is_command=word in {"run", "undo"})
-    if step.upto is not None and "{" not in str(step.upto):
+    for key in ("nodes", "upto", "run", "undo", "say", "driver"):
+        _check_template(getattr(step, key), known, f"{place(key)}: {key}", is_command=key in {"run", "undo"})
+    if step.upto is not None and "{" not in str(step.upto):  # without a placeholder, the value is already known
         entry_of(step, {}, place("upto"))
     for item in step.node_items:
         if isinstance(item, str) and item not in GROUPS and _is_plain_word(item):
@@ -254,7 +263,8 @@ def _check_keys(step: StepEntry, where: str) -> None:
         raise _invalid(where, f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
     required, optional = ACTIONS[step.do]
     accepted = required | optional | {"time-limit"}
-    present = {name for name in _step_words() if getattr(step, name.replace("-", "_")) not in (None, "")} - {"do", "name"}
+    keys_of_actions = _step_keys() - {"do", "name"}  # every step may have these two
+    present = {key for key in keys_of_actions if getattr(step, key.replace("-", "_")) not in (None, "")}
     missing = sorted(required - present)
     surplus = sorted(present - accepted)
     if missing:
