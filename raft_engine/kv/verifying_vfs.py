@@ -1,5 +1,8 @@
 """The VFS through which clients read while the write-ahead log has held frames.
 
+A frame is one changed page in that log. It is *held* if a long read transaction keeps it from being
+moved into the database file (see `write_ahead_log`).
+
 Only a VFS learns which frames a read uses, and verifying all held frames after each read would take
 far too long. But APSW keeps the GIL in every method that a VFS inherits, so an inherited read from a
 slow disk would stop the whole process. This VFS therefore inherits no read. It calls `pread`, which
@@ -45,8 +48,11 @@ class VerifyingVfs(apsw.VFS):
         execute = apsw.Connection(":memory:").cursor().execute
 
         def is_intact(page: bytes, _offset: int) -> bool:
-            # The result is NULL for bytes that are not a whole page, so only an altered page gives a row.
-            return not (self._has_checksums and execute("SELECT 1 WHERE NOT verify_checksum(?)", (page,)).get)
+            if not self._has_checksums:
+                return True
+            # `verify_checksum` is NULL for bytes that are not a whole page, so only an altered page gives a row.
+            is_altered = execute("SELECT 1 WHERE NOT verify_checksum(?)", (page,)).get
+            return not is_altered
 
         return _VerifyingFile(name, flags, self._descriptor, is_intact)
 

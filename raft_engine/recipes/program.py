@@ -50,7 +50,9 @@ _COLLECTION = "*"
 _UNNAMED: Final = ""
 """The place of a class that no annotation leads to. A snapshot may hold such a class, but a call may not."""
 EXPECTED: Final = 0
-"""Stands for `Programs.expected` among the ids of members."""
+"""The key of `Programs.expected`, the program given to `prepare_deploy`, in the result of `Programs.in_force`.
+The other keys are node ids, which are positive.
+"""
 _encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
@@ -127,9 +129,15 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         return {*self.attributes, *(self.held or ())}
 
     def missing_in(self, other: Program) -> set[str]:
-        """Return the attributes of this program that `other` is known to lack."""
-        held = () if other.held is None else {*(self.held or ())}.difference(other.unstorable)
-        return {*self.attributes, *held} - other.all_attributes
+        """Return the attributes of this program that `other` is known to lack.
+
+        An attribute in `held` counts only if `other` records its own `held` too, and does not list the
+        attribute as unstorable.
+        """
+        compared = {*self.attributes}
+        if other.held is not None:
+            compared |= {*(self.held or ())}.difference(other.unstorable)
+        return compared - other.all_attributes
 
     @functools.cached_property
     def encoded(self) -> bytes:
@@ -170,7 +178,9 @@ def _may_succeed(new: Record, old: Record) -> bool:
     """Return whether two classes have the same kind, a place in common, and a field or member in common if both have any."""
     if new.kind != old.kind or set(new.places).isdisjoint(old.places):
         return False
-    return not (new.contents and old.contents and new.contents.isdisjoint(old.contents))
+    if not new.contents or not old.contents:
+        return True
+    return not new.contents.isdisjoint(old.contents)
 
 
 def _id_of(encoded: bytes) -> str:
@@ -223,8 +233,8 @@ def describe(
     undeclared = {name for name in uses.own | uses.own_read if may_be_state(owner, name)}
 
     def changes(method: Method[..., Any]) -> list[str]:
-        own = used_by_commands(owner, method.name)
-        return sorted(own.changed(attributes) | (own.own & undeclared))
+        method_uses = used_by_commands(owner, method.name)
+        return sorted(method_uses.changed(attributes) | (method_uses.own & undeclared))
 
     command_signatures = {method.name: signature(method) for method in commands}
     query_signatures = {method.name: signature(method) for method in queries}
@@ -262,6 +272,7 @@ def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules:
 
 
 def _record_of(cls: Any, places: list[str], names: Names) -> Record:
+    """Return the description of one class. The fields of a class that no annotation leads to get no types."""
     fields = {} if places == [_UNNAMED] else declared_fields(cls)
     kind = kind_of(cls)
     assert kind is not None, "only such classes have names"
@@ -272,9 +283,7 @@ def _record_of(cls: Any, places: list[str], names: Names) -> Record:
     members = list[str]()
     flags = ""
     if issubclass(cls, Enum):
-        values = [[*ENUM.parts(member)][-1] for member in cls.__members__.values()]
-        members = [*map(ascii, values)]
-        flags = hex(functools.reduce(int.__or__, values, 0)) if issubclass(cls, Flag) else ""
+        members, flags = _members_and_flags(cls)
     elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
         members = [*cls._fields]
         required = [name for name in cls._fields if name not in cls._field_defaults]
@@ -282,7 +291,21 @@ def _record_of(cls: Any, places: list[str], names: Names) -> Record:
     return Record(_kind_name(kind), Signature(types, required), members, flags, bases, places)
 
 
+def _members_and_flags(cls: type[Enum]) -> tuple[list[str], str]:
+    """Return `Record.members` and `Record.flags` of an enum."""
+    values: list[Any] = []
+    for member in cls.__members__.values():
+        parts = [*ENUM.parts(member)]
+        values.append(parts[-1])  # the member's value, or its name if the value is not a scalar
+    members = [ascii(value) for value in values]
+    if not issubclass(cls, Flag):
+        return members, ""
+    all_bits = functools.reduce(int.__or__, values, 0)
+    return members, hex(all_bits)
+
+
 def _type_of(annotation: Any, names: Names, depth: int = ANNOTATION_DEPTH) -> Type:
+    """Return an annotation as data. A part that cannot be described, or lies deeper than `depth`, accepts any value."""
     annotation = bare(annotation)
     cls: Any = get_origin(annotation) or annotation
     arguments = get_args(annotation)
@@ -343,6 +366,12 @@ class Check:
         return None if record is None or record.places == [_UNNAMED] else record
 
     def _problem_of_object(self, foreign: Foreign) -> str:
+        """Return why the program cannot build this object, or an empty string.
+
+        The program must know the object's class. An enum must then have the member, and a named tuple must
+        take that number of fields. Any other class must have each field that holds data, with a fitting
+        annotation, and must require no field that the object lacks. A field at its default is not checked.
+        """
         shape = foreign.shape
         record = self._record(foreign)
         if isinstance(shape, str):
@@ -352,8 +381,8 @@ class Check:
         parts = foreign.parts[len(shape.fields) :]  # the values of the fields come first, then the contents
         if shape.kind is ENUM:
             member = parts[-1]
-            is_known_flags = record.flags and type(member) is int and not member & ~int(record.flags, 16)
-            if is_known_flags or ascii(member) in record.members:
+            has_only_known_bits = record.flags and type(member) is int and not member & ~int(record.flags, 16)
+            if has_only_known_bits or ascii(member) in record.members:
                 return ""
             return f"{shape.name} has no member {member!r:.100}"
         if record.members:  # the fields of a named tuple
@@ -392,7 +421,9 @@ class Check:
             return len(value) == len(wanted) - 1 and all(map(self._fits, value, wanted[1:]))
         if cls in SEQUENCES:
             return len(wanted) == 1 or self._all_fit(value, wanted[1])
-        return head != _COLLECTION or cls in (str, bytes, bytearray, range)
+        if head == _COLLECTION:
+            return cls in (str, bytes, bytearray, range)
+        return True  # the value has exactly the wanted class
 
     def _all_fit(self, items: Collection[Any], wanted: Type) -> bool:
         if wanted is None:
@@ -430,7 +461,7 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         return {name: msgspec.msgpack.decode(data, type=Program) for name, data in self.encoded.items()}
 
     def with_member(self, node: int, program: bytes, code: str, members: Collection[int], settled: list[str]) -> Programs:
-        """Return the record after an announcement. Nodes that are not among `members` are left out."""
+        """Return the record after `node` has announced its program. Other nodes that are not among `members` are left out."""
         staying = {member: name for member, name in self.of_members.items() if member in members}
         of_members = dict(sorted((staying | {node: _id_of(program)}).items()))
         codes = self.code | {node: code}
@@ -458,7 +489,8 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         """
         same_code = [self.by_id[name] for node, name in self.of_members.items() if self.code.get(node) == code]
         ids = {other.interface_id for other in same_code if other.declarations_id == own.declarations_id}
-        return min(ids - {own.interface_id}, default=own.interface_id)
+        other_ids = ids - {own.interface_id}
+        return min(other_ids, default=own.interface_id)
 
     def knows(self, name: str) -> bool:
         """Return whether some recorded program has a class of this name."""

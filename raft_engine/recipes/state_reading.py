@@ -7,6 +7,10 @@ the restore fails. The exception is a snapshot that 0.3.0 restored with that los
 In this file, `described` is the annotation of an attribute as text, as the snapshot has it. It is empty
 for an attribute without an annotation. Names that begin with "-" are parts of the state that are no
 attributes, such as the sessions.
+
+A numbered version is a version of the snapshot's format, not of the class. Version 2 is plain msgpack.
+Version 3 (`EXACT`) encodes objects with their classes, and from version 4 (`RECORDED`) on, a snapshot also
+records the members' programs.
 """
 
 from __future__ import annotations
@@ -92,38 +96,51 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
 
 
 def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Values:
-    if head[1] not in (EXACT, RECORDED, TRACKED):
-        raise NewerFormat(f"the state has version {head[1]}; this program reads up to {TRACKED}", path="snapshot")
+    """Decode a snapshot of version 3 or later. `head` begins with `MARK` and one byte for the version."""
+    version = head[1]
+    if version not in (EXACT, RECORDED, TRACKED):
+        raise NewerFormat(f"the state has version {version}; this program reads up to {TRACKED}", path="snapshot")
     chunks = chain((head[2:],), rest)
-    if head[1] == EXACT:
+    if version == EXACT:
         return read_values(state, [*chunks], Programs(), renames={})  # a list, as it may be read more than once
     return read_values(state, chunks, Programs(), renames=None)
 
 
 def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Values:
-    """Decode the frames of a snapshot or an announcement.
+    """Decode the frames of a snapshot or an announcement. Return this class's values, and the foreign attributes.
 
     Args:
         programs: The programs that may have written the data, unless the data records them
             itself.
-        renames: None from version 4 on. For version 3, the new class for each old name that is known
-            so far. That version records no program, so a renamed class is recognised only in an
-            attribute whose annotation leads to it. Whenever that happens, the data is read again
-            from the start, because earlier attributes may hold that class too.
+        renames: For data of version 3, the new class for each old name that is known so far. None
+            for data of any later version. Version 3 records no program, so a renamed class is
+            recognised only in an attribute whose annotation leads to it. Whenever that happens, the
+            data is read again from the start, because earlier attributes may hold that class too.
     """
-    name = ""  # the attribute that is being read; `renamed` uses this and `described`
+    is_version_3 = renames is not None
+    name = ""
     described = ""
 
     def renamed(shape: Shape) -> Any:
+        """Return the class that replaces the class of `shape`, if there is one.
+
+        The reader calls this in the middle of the loop below, so `name` and `described` belong to the
+        attribute that is being read, and `programs` is the latest record.
+        """
         if renames and shape.name in renames:
             return renames[shape.name]
-        if programs.knows(shape.name or ""):
-            return state.names.find(programs.name_in(state.program, shape.name or "") or "")
-        old_names = {*re.findall(r"\w+", described), *(earlier.name or "" for earlier in reader.shapes)}
-        return state.names.find(state.program.successor_of_shape(shape, name, old_names) or "")
+        old_name = shape.name or ""
+        if programs.knows(old_name):
+            new_name = programs.name_in(state.program, old_name)
+        else:
+            # No recorded program has the class, so only the data tells which classes its writer had.
+            names_in_annotation = re.findall(r"\w+", described)
+            names_read = [earlier.name or "" for earlier in reader.shapes]
+            new_name = state.program.successor_of_shape(shape, name, {*names_in_annotation, *names_read})
+        return state.names.find(new_name or "")
 
-    names = state.tracker.names if renames is None else state.names_of_version_3
-    reader = Reader(names, renamed=renamed, is_old=renames is not None)
+    names = state.names_of_version_3 if is_version_3 else state.tracker.names
+    reader = Reader(names, renamed=renamed, is_old=is_version_3)
     items = reader.read(chunks)
     values = {}
     foreign = {}
@@ -133,7 +150,7 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
         if name == PROGRAMS:
             values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
         elif name.startswith("-") or _is_own(state, name, described, programs, reader):
-            if renames is not None:
+            if renames is not None:  # version 3
                 if new_renames := _new_renames(reader, renames, renamed):
                     return read_values(state, chunks, programs, renames | new_renames)
                 value = _without_lost_classes(state, name, value, reader)
@@ -162,7 +179,9 @@ def _is_own(state: State, name: str, described: str, programs: Programs, reader:
     # A new object lacks this attribute, but a helper function of a command may have created it. In
     # that case it has no annotation, no program names it, and this version knows all its classes.
     is_named = any(name in program.all_attributes for program in programs.by_id.values())
-    return not (described or is_named or reader.foreign) and tracker.may_be_state(name)
+    if described or is_named or reader.foreign:
+        return False
+    return tracker.may_be_state(name)
 
 
 def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -> Any:
@@ -171,9 +190,10 @@ def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -
     """
     lost = [problem for unbuilt, problem in reader.foreign if getattr(unbuilt.shape, "cls", None) is None]
     classes = classes_in(state.types.get(name))
-    has_class = name not in state.types or any(cls not in KINDS and kind_of(cls) for cls in classes)
+    has_class_to_convert_to = name not in state.types or any(cls not in KINDS and kind_of(cls) for cls in classes)
     has_other_problems = len(lost) < len(reader.foreign)
-    if not has_class or has_other_problems or all(_is_function(unbuilt) for unbuilt, _ in reader.foreign):
+    lacks_only_functions = all(_is_function(unbuilt) for unbuilt, _ in reader.foreign)  # also if nothing is lacking
+    if not has_class_to_convert_to or has_other_problems or lacks_only_functions:
         return value  # `_adapted` deals with these cases
     warn_once(state.machine.__class__, f"{lost[0]}; {name} keeps only the data that fits its annotation")
     reader.foreign.clear()

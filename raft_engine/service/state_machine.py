@@ -182,6 +182,7 @@ class ServiceMachine:
         self._keys_file = keys_file
         self._results = results
         self._loop_thread = get_ident() if views_in_thread else None
+        """The thread that `_raise_if_on_loop` keeps slow steps off, or None if they may run in any thread."""
         self.keys = OperatorKeys(self._take_content, views_in_thread=views_in_thread)
         self._gate = Lock()
         """Held during each use of the application's state: to apply, read, digest, snapshot or restore it."""
@@ -275,17 +276,21 @@ class ServiceMachine:
     async def look(self, function: Callable[[Any], T]) -> T:
         """Call `function` with the application's state machine while no entry is applied. Return
         its result.
+
+        The function runs on the event loop, unless the state machine is slow, the function is an
+        `InThread`, or another thread is using the state.
         """
         if not isinstance(function, InThread):
             needs_thread = self.is_slow
-        elif not function.unless():
-            needs_thread = True
-        else:
-            # The function may use objects of the loop's thread, as commands may. So it moves to a
-            # thread only if the commands have moved too, and it first waits out a snapshot or digest.
+        elif function.unless():
+            # `unless` asks for the loop: the function may use objects of the loop's thread, as commands
+            # may. So it moves to a thread only if the commands have moved too, and it first waits out a
+            # snapshot or digest.
             needs_thread = self.is_slow and getattr(self, "may_take_long", _never)()
             if self._gate.locked():
                 await self._wait_for_gate()
+        else:
+            needs_thread = True
         if needs_thread or not self._gate.acquire(blocking=False):
             return await self._look_in_thread(function)
         try:
@@ -432,6 +437,7 @@ class MachineMaker:
         self._empty: list[bytes] | None = None
         """A snapshot of that object from before its first engine, or None if none could be taken."""
         self._machine: ServiceMachine | None = None
+        """The wrapper that was made for the previous engine."""
 
     def make(self) -> ServiceMachine:
         """Return the state machine for an engine that will start.
@@ -441,7 +447,9 @@ class MachineMaker:
                 emptied.
         """
         inner = self._new_or_kept()
-        if self._kept is not None and inner.applied() == BEFORE_LOG:  # its state is only in memory
+        # An object that reports no applied entry keeps its state only in memory. A new engine applies
+        # the entries to it again, so the object must not hold the state that the previous engine left.
+        if self._kept is not None and inner.applied() == BEFORE_LOG:
             if self._machine is None:  # this is the first engine
                 self._empty = _content(inner)
             elif self._machine.keys.last_applied != BEFORE_LOG or isinstance(inner, ServedMachine):
@@ -496,6 +504,7 @@ class MachineMaker:
 
 
 def _content(machine: StateMachine) -> list[bytes] | None:
+    """Return the chunks of a snapshot, or None if taking it fails."""
     try:
         return list(machine.snapshot())
     except Exception:  # noqa: BLE001 (only needed if the engine starts again, and then it is reported)

@@ -66,6 +66,7 @@ def older_than_point(applied: LogId, point: LogId, directory: Path) -> Damaged:
 
 
 def _id_at(log: LogState, where: LogId) -> LogId:
+    """Return the id that the log has at the index of `where`."""
     if where.index == log.purged.index:
         return log.purged
     run = [run for run in log.runs if run.first_index <= where.index][-1]

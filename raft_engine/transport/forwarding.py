@@ -143,6 +143,7 @@ class ForwardingConnection:
         self.address = address
         self._tls = tls or NodeTls()
         self._made_with = self._tls.loaded
+        """The TLS settings that were loaded when this object was made."""
         self._loop = asyncio.get_running_loop()
         self._connection: Connection | None = None
         self._opening: asyncio.Task[None] | None = None
@@ -154,6 +155,7 @@ class ForwardingConnection:
         self._waiting: dict[int, asyncio.Future[ForwardedReply]] = {}
         self._waiting_bytes = 0
         self._last = 0
+        """The number of the latest write."""
         self._closes_when_answered = False
         self._deadline: asyncio.TimerHandle | None = None
 

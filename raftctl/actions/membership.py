@@ -87,30 +87,30 @@ def _receives_snapshot(observed: Observation, node: int) -> bool:
 def add_all(session: Session, observed: Observation, members: Mapping[int, Address], *, as_voters: bool) -> Action:
     """Return the plan of several additions, and of the promotion of all new nodes in one change."""
     actions = [add(session, observed, node, address) for node, address in members.items()]
-    before = observed.membership.voters
-    after = {*before, *members} if as_voters else {*before}
+    old_voters = observed.membership.voters
+    new_voters = {*old_voters, *members} if as_voters else {*old_voters}
     findings = list(dict.fromkeys(rule for action in actions for rule in action.findings))
     if as_voters:
-        findings += [_quorum("quorum-before", observed, before), *_even(after)]
+        findings += [_quorum("quorum-before", observed, old_voters), *_even(new_voters)]
     role = Role.VOTER if as_voters else Role.LEARNER
     roles = by_count(len(members), f"a {role}", f"{role}s")
 
-    new = {node: address for node, address in members.items() if node not in before}
-    then = "becomes a voter once it has caught up" if as_voters else "does not vote"
+    newcomers = {node: address for node, address in members.items() if node not in old_voters}
+    outcome = "becomes a voter once it has caught up" if as_voters else "does not vote"
     steps = [
-        f"before: {_words(count(observed, voters=before))}",
-        f"after:  {_words(count(observed, voters=after, joining=after - {*before}))}",
+        f"before: {_words(count(observed, voters=old_voters))}",
+        f"after:  {_words(count(observed, voters=new_voters, joining=new_voters - {*old_voters}))}",
     ]
-    steps += [f"node {node} ({address.raft}) receives all data, and {then}" for node, address in new.items()]
-    steps += [f"node {node} is already a voter" for node in members if node not in new]
+    steps += [f"node {node} ({address.raft}) receives all data, and {outcome}" for node, address in newcomers.items()]
+    steps += [f"node {node} is already a voter" for node in members if node not in newcomers]
     return replace(
         actions[0],
-        tier=actions[0].tier if new else Tier.MILD,
-        has_work=after != {*before} or any(action.has_work for action in actions),
+        tier=actions[0].tier if newcomers else Tier.MILD,
+        has_work=new_voters != {*old_voters} or any(action.has_work for action in actions),
         what=f"add {node_list(members)} to cluster {observed.cluster} as {roles}",
         findings=findings,
         steps=steps,
-        details={"members": [action.requested for action in actions], "voters": sorted(after)},
+        details={"members": [action.requested for action in actions], "voters": sorted(new_voters)},
     )
 
 
@@ -205,13 +205,14 @@ def _of_voters(
     session: Session, observed: Observation, nodes: Sequence[int], voters: Collection[int], rules: list[Finding], role: Role
 ) -> Action:
     """Return the action that changes the voters to `voters`, and thereby gives `nodes` the `role`."""
-    retain = role is Role.LEARNER
+    is_demotion = role is Role.LEARNER
+    retain = is_demotion  # with `retain`, a node that leaves the voters stays as a learner
     roles = by_count(len(nodes), f"a {role}", f"{role}s")
     return _change(
         session,
         observed,
         name="change_voters",
-        what=f"{'demote' if retain else 'promote'} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
+        what=f"{'demote' if is_demotion else 'promote'} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
         requested=requests.ChangeVoters(sorted(voters), retain),
         voters=voters,
         rules=rules,
@@ -220,7 +221,7 @@ def _of_voters(
             all(after.role(node) == role for node in nodes) and set(after.membership.voters) == set(voters)
         ),
         done=f"{node_list(nodes, 'is', 'are')} {roles}; {are('voter', sorted(voters))}",
-        more=_handover(observed, nodes[0]) if retain else [],
+        more=_handover(observed, nodes[0]) if is_demotion else [],
     )
 
 
@@ -309,6 +310,7 @@ def _stores_fresh_entry(session: Session, planned: Observation, voters: Collecti
 
 
 def _words(numbers: Count) -> str:
+    """Return the number of voters, the quorum and the failure tolerance, as a line of the plan shows them."""
     tolerance = numbers.failure_tolerance
     spare = tolerates(tolerance) if tolerance >= 0 else "no quorum is up"
     return f"{counted(numbers.voters, 'voter')} ({numbers.needed} needed), {spare}"
@@ -326,6 +328,7 @@ def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Findin
 
 
 def _even(voters: Collection[int]) -> list[Finding]:
+    """Return a warning if the number of voters is even."""
     if len(voters) % 2 or not voters:
         return []
     measured = f"{len(voters)} voters tolerate no more failures than {counted(len(voters) - 1, 'voter')}"

@@ -16,7 +16,8 @@ from raftctl.actions.backup_file import BackupFile, Row, opened
 from raftctl.actions.backup_retention import Retention
 from raftctl.actions.backup_save import Recording, SavePlan, Saver
 from raftctl.actions.backup_target import PART_SUFFIX, Target, check_part_file
-from raftctl.actions.digest_comparison import compare, view_of
+from raftctl.actions.digest_comparison import compare as compare_digests
+from raftctl.actions.digest_comparison import view_of
 from raftctl.actions.etcd.backups import SnapshotSaver, SnapshotTarget, verify_snapshot
 from raftctl.actions.etcd.snapshot import is_snapshot
 from raftctl.actions.last_backup import now, read_record
@@ -115,31 +116,36 @@ def save(
     retention = Retention(keep, None if keep_within is None else _kept_for_s(keep_within))
     if is_stdout and sys.stdout.isatty():
         raise usage("cannot write a backup to a terminal (- means standard output)", "name a file or a directory")
-    place = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
+    destination = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
     for flag, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
         if value is not None:
-            _check_may_delete(flag, target, place, skip_damaged=skip_damaged)
+            _check_may_delete(flag, target, destination, skip_damaged=skip_damaged)
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
         raise usage(f"--forget {forget}: not a cluster id", "give at least the first 8 hex digits of the id")
     saver = kind.saver(session, node=node, stale=stale, skip_damaged=skip_damaged)
-    plan = saver.plan(target, place, retention, forget)
-    if session.flags.dry_run and place is not None:
-        check_part_file(place.path / PART_SUFFIX if place.is_directory else place.path)
+    plan = saver.plan(target, destination, retention, forget)
+    if session.flags.dry_run and destination is not None:
+        check_part_file(destination.path / PART_SUFFIX if destination.is_directory else destination.path)
     if not approve(session, plan):
         return
     if compare:
         _compare(session)
-    if place is None:
+    if destination is None:
         _save_to_pipe(session, kind, saver)
     else:
-        _save_to_file(session, kind, saver, place, plan)
+        _save_to_file(session, kind, saver, destination, plan)
 
 
-def _check_may_delete(flag: str, typed: str, place: Target | None, *, skip_damaged: bool) -> None:
-    """Refuse an option that deletes older backups, unless a complete backup is saved into a directory."""
-    if place is None:
+def _check_may_delete(flag: str, typed: str, destination: Target | None, *, skip_damaged: bool) -> None:
+    """Refuse an option that deletes older backups, unless a complete backup is saved into a directory.
+
+    Args:
+        typed: The destination as the operator typed it.
+        destination: The file or directory, or None for standard output.
+    """
+    if destination is None:
         raise usage(f"{flag} needs a directory, but - is a pipe", _ONLY_FOR_FILES)
-    if not place.is_directory:
+    if not destination.is_directory:
         raise usage(f"{flag} needs a directory, but {typed} is not one", _ONLY_FOR_FILES)
     if skip_damaged:
         raise usage(f"{flag} deletes backups, so it cannot be combined with --skip-damaged")
@@ -166,7 +172,7 @@ def _compare(session: Session) -> None:
     Raises:
         CtlError: `digest_mismatch` if the data differs.
     """
-    verdict = compare(session, None)
+    verdict = compare_digests(session, None)
     if verdict.differing:
         for part in view_of(verdict):
             session.output.note(part)
@@ -192,8 +198,8 @@ def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
     backup_save.name_left_out(session, about)
 
 
-def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, plan: SavePlan) -> None:
-    saved = saver.to_file(target, plan)
+def _save_to_file(session: Session, kind: _Kind, saver: Saver, destination: Target, plan: SavePlan) -> None:
+    saved = saver.to_file(destination, plan)
     if saved.resumed and not saved.up_to_date:
         session.output.warn(
             "an interrupted backup was resumed, so it may lack writes made since it started",
@@ -202,7 +208,7 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, target: Target, p
     if saved.recording.failure:
         kept = ", so no older backup was deleted" if plan.keep.is_limited and not saved.removed else ""
         session.output.warn(f"the backup is saved, but not recorded in the cluster{kept}: {saved.recording.failure}")
-        if target.is_directory or kind.needs_record:
+        if destination.is_directory or kind.needs_record:
             session.exit_code = ExitCode.DEGRADED
     backup_save.name_left_out(session, saved.summary.about)
     view = [

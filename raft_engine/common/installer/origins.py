@@ -22,38 +22,63 @@ _COPIES_MAX: Final = 20
 
 
 def replaced_settings(request: Request, record: Record, present: Settings, intended: Settings) -> list[Difference]:
-    """Return what the intended settings replace: values in the machine's file, and values that wait for a restart."""
+    """Return what the intended settings replace: values in the machine's file, and values that wait for a restart.
+
+    Args:
+        present: The settings in the machine's file.
+        intended: The settings that are to take their place.
+    """
 
     def difference(name: str, old: object) -> Difference:
+        """Return the replacement of `old`, which is foreign if the sender's copy has never applied that value."""
         plain = of_setting(name, old, intended.get(name))
         origin = _origin_of(record, name, old)
         if origin is None:
-            return replace(plain, is_foreign=old is not None)
+            return replace(plain, is_foreign=old is not None)  # None is the default, which needs no origin
         if request.copy in origin.copies:
             return plain
         return replace(plain, is_foreign=True, applied_by=origin.by, applied_at=origin.at)
 
     in_file = [difference(name, present.get(name)) for name in differing(present, intended)]
-    waiting = {name: record.pending.get(name) for name in differing(record.pending or record.sent, record.sent)}
+    waiting = _waiting_for_restart(record)
     withdrawn = [difference(name, value) for name, value in waiting.items() if value != intended.get(name)]
     return in_file + [replace(one, is_pending=True) for one in withdrawn]
 
 
+def _waiting_for_restart(record: Record) -> dict[str, object]:
+    """Return the values that were sent last, but wait for the node's restart. None stands for a setting's default."""
+    if not record.pending:
+        return {}
+    return {name: record.pending.get(name) for name in differing(record.pending, record.sent)}
+
+
 def origins_after(request: Request, record: Record, present: Settings, sent: Settings) -> dict[str, list[Origin]]:
-    """Return the origins once the sender's copy has applied these settings."""
-    before = record.pending or record.sent or present
+    """Return the origins once the sender's copy has applied the settings `sent`.
+
+    An unchanged value keeps its origin, and a changed value gets the sender as its origin. In both cases, the
+    origin then lists the sender's copy among the copies that have applied the value.
+
+    Args:
+        present: The settings in the machine's file. They count as the previous ones if the record has none.
+    """
+    previous = record.pending or record.sent or present
     origins = dict(record.origins)
-    for name in before | sent | record.origins:
+    for name in previous | sent | record.origins:
         value = sent.get(name)
-        if value == before.get(name):
+        if value == previous.get(name):
             origin = _origin_of(record, name, value) or Origin(value)
         else:
             origin = Origin(value, by=request.sender, at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()))
         if request.copy not in origin.copies:
-            others = [one for one in origins.get(name, []) if one.value != value]
-            with_this_copy = replace(origin, copies=[*origin.copies, request.copy][-_COPIES_MAX:])
-            origins[name] = [*others, with_this_copy][-_VALUES_MAX:]
+            copies = [*origin.copies, request.copy][-_COPIES_MAX:]
+            origins[name] = _with_latest(origins.get(name, []), replace(origin, copies=copies))
     return origins
+
+
+def _with_latest(history: list[Origin], latest: Origin) -> list[Origin]:
+    """Return the origins of one setting with `latest` at the end, and without an older origin of the same value."""
+    others = [one for one in history if one.value != latest.value]
+    return [*others, latest][-_VALUES_MAX:]
 
 
 def _origin_of(record: Record, name: str, value: object) -> Origin | None:

@@ -83,7 +83,7 @@ class ParsingConnection(HttpToolsProtocol):
         self._unfinished_bytes = 0
         """The bytes parsed since the end of the last head, piece of a body, or request."""
         self._body_bytes = 0
-        self._body_step = 0
+        self._body_bytes_at_renewal = 0
         """The value of `_body_bytes` when the time limit of the request last started again."""
         self._fault: ProblemError | None = None
         """Why a callback stopped the parser."""
@@ -173,7 +173,7 @@ class ParsingConnection(HttpToolsProtocol):
         self.begun = self.loop.time()
         self.idle_from = NEVER
         self.is_parsing = self._is_in_headers = True
-        self._header_bytes = self._body_bytes = self._body_step = 0
+        self._header_bytes = self._body_bytes = self._body_bytes_at_renewal = 0
         super().on_message_begin()
 
     def on_url(self, url: bytes) -> None:
@@ -223,9 +223,9 @@ class ParsingConnection(HttpToolsProtocol):
         scheme, found, rest = self.url.partition(b"://")
         if not found or scheme.lower() not in {b"http", b"https"}:
             return
-        slash = min(at for at in (rest.find(b"/"), rest.find(b"?"), len(rest)) if at >= 0)
-        authority = rest[:slash]
-        path = rest[slash:]
+        authority_end = min(at for at in (rest.find(b"/"), rest.find(b"?"), len(rest)) if at >= 0)
+        authority = rest[:authority_end]
+        path = rest[authority_end:]
         self.url = path if path.startswith(b"/") else b"/" + path
         self.headers[:] = [header for header in self.headers if header[0] != b"host"]
         self.headers.append((b"host", authority.rpartition(b"@")[2]))
@@ -233,8 +233,8 @@ class ParsingConnection(HttpToolsProtocol):
     def on_body(self, body: bytes) -> None:
         self._unfinished_bytes = 0
         self._body_bytes += len(body)
-        if self._body_bytes >= self._body_step + BODY_PROGRESS_BYTES:
-            self._body_step = self._body_bytes
+        if self._body_bytes >= self._body_bytes_at_renewal + BODY_PROGRESS_BYTES:
+            self._body_bytes_at_renewal = self._body_bytes
             self.begun = self.loop.time()
         super().on_body(body)
 
@@ -270,21 +270,29 @@ class ParsingConnection(HttpToolsProtocol):
         """
         self.is_refused = True
         self.begun = NEVER
+        if self.is_parsing and not self._is_in_headers:
+            self._refuse_body(problem)
+        else:
+            self._refuse_in_turn(problem)
+
+    def _refuse_body(self, problem: ProblemError) -> None:
+        """Refuse a request whose body is at fault. Its head was valid, so uvicorn already has the request."""
         cycle = self.cycle
-        if self.is_parsing and not self._is_in_headers:  # the fault is in a body, so uvicorn already has the request
-            waiting = [queued for queued in self.pipeline if queued[0] is cycle]
-            if waiting:  # the application has not seen the request, and never will
-                self.pipeline.remove(waiting[0])
-            elif cycle.response_started:  # the request was already refused, without its body
-                cycle.keep_alive = False
-                if cycle.response_complete:
-                    self.transport.close()
-                return
-            else:  # the application waits for the body and will not answer
-                cycle.disconnected = True
-                cycle.message_event.set()
-                self._send_last(self._refusal(problem))
-                return
+        waiting = [queued for queued in self.pipeline if queued[0] is cycle]
+        if waiting:  # the application has not seen the request, and never will
+            self.pipeline.remove(waiting[0])
+            self._refuse_in_turn(problem)
+        elif cycle.response_started:  # the request was already refused, without its body
+            cycle.keep_alive = False
+            if cycle.response_complete:
+                self.transport.close()
+        else:  # the application waits for the body and will not answer
+            cycle.disconnected = True
+            cycle.message_event.set()
+            self._send_last(self._refusal(problem))
+
+    def _refuse_in_turn(self, problem: ProblemError) -> None:
+        """Send the refusal at once, or hold it until the earlier requests are answered."""
         if self.is_answering or self.pipeline:
             self._last_reply = self._refusal(problem)
         else:

@@ -245,11 +245,7 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
     line = _read(words, flags=["last"], options=["count"])
     links = [tuple(word.split("->")) for word in line.plain if "->" in word]
     kinds = {word for word in line.plain if "->" not in word}
-    for word in (name for link in links for name in link if name):
-        _actor(cluster, word)  # raises for an unknown node
-    for kind in kinds:
-        if kind not in KINDS:
-            raise ScenarioError(f"{kind!r} is no kind of message{nearest(kind, list(KINDS))}")
+    _check_selectors(cluster, links, kinds)
 
     def is_selected(flight: Flight) -> bool:
         sender = str(flight.sender.node_id)
@@ -259,11 +255,24 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
 
     selected = [flight for flight in cluster.flights if is_selected(flight)]
     if not selected:
-        there = "; ".join(map(str, cluster.flights)) or "nothing"
-        raise ScenarioError(f"no message in flight matches; in flight: {there}")
+        in_flight = "; ".join(map(str, cluster.flights)) or "nothing"
+        raise ScenarioError(f"no message in flight matches; in flight: {in_flight}")
     if "last" in line.flags:
-        return selected[max(0, len(selected) - int(line.number("count", 1))) :]
-    return selected[: int(line.number("count", len(selected)))]
+        count = int(line.number("count", 1))
+        return selected[max(0, len(selected) - count) :]
+    count = int(line.number("count", len(selected)))
+    return selected[:count]
+
+
+def _check_selectors(cluster: Cluster, links: Iterable[tuple[str, ...]], kinds: Iterable[str]) -> None:
+    """Refuse a link with an unknown node, and an unknown kind of message. An empty end of a link means any node."""
+    for link in links:
+        for end in link:
+            if end:
+                _actor(cluster, end)  # raises for an unknown node
+    for kind in kinds:
+        if kind not in KINDS:
+            raise ScenarioError(f"{kind!r} is no kind of message{nearest(kind, list(KINDS))}")
 
 
 def flush(cluster: Cluster, words: Words) -> None:
@@ -357,14 +366,19 @@ def wipe(cluster: Cluster, words: Words) -> None:
     is_blank = "blank" in line.flags
     if not is_blank and "until" not in line.options:
         raise ScenarioError("say what is left: until=INDEX, blank or keep=K")
-    cluster.actors[actor.number] = fresh = Actor(cluster.new_incarnation(actor.number) if is_blank else actor.me)
+    fresh = Actor(cluster.new_incarnation(actor.number) if is_blank else actor.me)
+    cluster.actors[actor.number] = fresh
     if "until" in line.options:
-        index = int(line.options["until"])
-        holder = next((other for other in cluster.running() if other.view.read(index - 1, index)), None)
-        if holder is None:
-            raise ScenarioError(f"no running node holds entry {index}")
-        until = holder.view.read(index - 1, index)[0].log_id
+        until = _entry_of_any_node(cluster, int(line.options["until"])).log_id
         fresh.durable = DiskImage(HardState(actor.durable.hard_state.vote, Recovery(until, "rejoin")))
+
+
+def _entry_of_any_node(cluster: Cluster, index: int) -> Entry:
+    """Return the entry at `index` in the log of the first running node that holds one."""
+    for actor in cluster.running():
+        if found := actor.view.read(index - 1, index):
+            return found[0]
+    raise ScenarioError(f"no running node holds entry {index}")
 
 
 # -- asking nodes ----------------------------------------------------------------------------------
@@ -613,19 +627,19 @@ KINDS = (
 
 # Every public function above is a command of the scenario language. The functions below are not.
 WORDS: dict[str, Callable[[Cluster, Words], None]] = {
-    name: word
-    for name, word in globals().items()
-    if isfunction(word) and word.__module__ == __name__ and not name.startswith("_")
+    name: function
+    for name, function in globals().items()
+    if isfunction(function) and function.__module__ == __name__ and not name.startswith("_")
 }
 
 
 def usages() -> list[tuple[str, str]]:
     """Return the usage and meaning of each command, in the order of docs/internals/scenarios.md."""
-    return [_usage(word) for word in WORDS.values()]
+    return [_usage(command) for command in WORDS.values()]
 
 
-def _usage(word: Callable[[Cluster, Words], None]) -> tuple[str, str]:
-    use, _, meaning = " ".join((word.__doc__ or "").split()).partition(": ")
+def _usage(command: Callable[[Cluster, Words], None]) -> tuple[str, str]:
+    use, _, meaning = " ".join((command.__doc__ or "").split()).partition(": ")
     return use, meaning.removesuffix(".")
 
 

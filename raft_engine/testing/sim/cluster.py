@@ -152,14 +152,20 @@ class SimCluster(ABC):
             self.boot(node)
 
     def crash(self, node: SimNode, *, power: bool, how: str = "") -> None:
-        """End a process at once. With `power`, any part of the unsynced data is lost as well."""
+        """End a process at once. With `power`, any part of the unsynced data is lost as well.
+
+        Args:
+            how: The cause for the trace, by default `power` or `killed`. A node passes `crash_at_disk_call`
+                when it dies in a call to its disk. Only after that kind of crash is a restart scheduled here.
+        """
+        is_at_disk_call = how == "crash_at_disk_call"
         if power:
             if node.lose_power(node.dice):
                 self.chaos.count("torn_write")
-            if how == "crash_at_disk_call":
+            if is_at_disk_call:
                 self.chaos.count("power_loss")
         self._end(node, how or ("power" if power else "killed"))
-        if how == "crash_at_disk_call" and not node.under_repair:
+        if is_at_disk_call and not node.under_repair:
             self.at(node.dice.random() * 1000, lambda: self.restart(node))
 
     def crash_for(self, node: SimNode, down_ms: float, *, power: bool) -> None:
@@ -248,8 +254,13 @@ class SimCluster(ABC):
                 other.feed(event)
 
         if self.now < max(node.drops_large_until, self.nodes[target.node_id].drops_large_until):
-            is_large = isinstance(message, SnapshotChunk) or (isinstance(message, AppendRequest) and message.entries)
-            way = (node.node_id, target.node_id)
-            if is_large and way not in self.network.cut:
-                self.at(BLOCKED_MS, self.network.close([way]))
+            self._block_link_if_large(node.node_id, target.node_id, message)
         self.network.send(self.faults, node.node_id, target.node_id, arrive, message)
+
+    def _block_link_if_large(self, sender: NodeId, target: NodeId, message: Message) -> None:
+        """Simulate a link that drops large packets: a message with entries or a snapshot chunk blocks its direction."""
+        is_large = isinstance(message, SnapshotChunk) or (isinstance(message, AppendRequest) and message.entries)
+        direction = (sender, target)
+        if is_large and direction not in self.network.cut:
+            reopen = self.network.close([direction])
+            self.at(BLOCKED_MS, reopen)

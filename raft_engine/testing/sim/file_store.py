@@ -112,6 +112,7 @@ def decode_file(data: bytes, path: Path) -> tuple[list[bytes], LogId]:
     Raises:
         Damaged: The file is corrupt.
     """
-
     read_at = HeldBytes(data).read
-    return list(read_chunks(read_at, len(data), str(path))), read_meta(read_at, len(data), str(path)).last_log_id
+    chunks = list(read_chunks(read_at, len(data), str(path)))
+    meta = read_meta(read_at, len(data), str(path))
+    return chunks, meta.last_log_id

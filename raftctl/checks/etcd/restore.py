@@ -47,7 +47,14 @@ def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool)
 
 
 def no_new_writes(revision: int, planned: int, run_id: str) -> Finding:
-    """Return the rule that no command has seen a cluster without a quorum advance beyond the revision `planned`."""
+    """Return the rule that the cluster has taken no writes since the plan was made.
+
+    If the cluster had no quorum then, the plan does not allow for further writes, which the restore would lose.
+
+    Args:
+        revision: The highest revision that raftctl has seen a member report.
+        planned: The latest revision that the plan takes into account.
+    """
     hint = Advice("to keep the newer data", Command("runs abort", run_id))
     measured = f"a member has reported revision {revision}"
     wanted = f"no revision after {planned}, the latest in the plan"
@@ -61,15 +68,15 @@ def members_known(observed: Observation, listening: Mapping[int, str], moved: Co
         listening: For each restored member that runs, an address that accepts connections.
         moved: The members whose status came from a different address.
     """
-    mute = [url for node, url in listening.items() if observed.status(node) is None or node in moved]
+    silent_urls = [url for node, url in listening.items() if observed.status(node) is None or node in moved]
     wanted = "every member either answers or is stopped"
     hint = Advice(
         "check that process: it may have newer data, or belong to another cluster",
         "a member that was started without a quorum does not answer either",
         "to replace its data, add --override members-known",
     )
-    if mute:
-        why = f"a process listens at {listed(mute)}, but does not answer"
+    if silent_urls:
+        why = f"a process listens at {listed(silent_urls)}, but does not answer"
         return unknown("members-known", why, wanted, hint=hint, overridable=True)
     return finding("members-known", True, f"running members: {listed(listening)}", wanted, overridable=True)
 
@@ -90,9 +97,11 @@ def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], own: Sequence
     """Return the rule that a snapshot belongs to this cluster. Peer URLs are compared, as a snapshot has no cluster id.
 
     Args:
+        in_snapshot: The peer URLs that the snapshot lists.
         known: The peer URLs of the members.
-        own: If `known` comes from the snapshot itself: the URLs that the manifest, the endpoints and
-            `--member` name. One of their hosts must be in the snapshot.
+        own: The URLs that the manifest, the endpoints and `--member` name. They are given if only the snapshot
+            names the members, because comparing it with `known` then proves nothing. In that case, the
+            snapshot must list at least one of their hosts.
     """
     others = [url for url in in_snapshot if url not in known]
     wanted = "the snapshot lists only members of this cluster"
