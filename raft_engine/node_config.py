@@ -398,32 +398,53 @@ def _accepted_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Ala
     accepts_plaintext = _optional(table, "security.insecure_allow_plaintext", bool)
     accepts_anyone = _optional(table, "security.insecure_allow_anyone", bool)
     exposure = config.exposure
-    management = f"listen.management ({config.listen_management})"
-    ports = {management: exposure.plaintext_management, f"listen.raft ({config.listen_raft})": exposure.plaintext_raft}
     alarms: list[Alarm] = []
-    if exposed := [port for port, is_plaintext in ports.items() if is_plaintext]:
-        reached = f"{' and '.join(exposed)} can be reached from other machines, without encryption"
-        if not accepts_plaintext:
-            remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require"'
-            raise ConfigError(
-                f"{reached}; {remedy} (docs/security.md), listen on 127.0.0.1, "
-                "or accept that others can read and change the traffic: security.insecure_allow_plaintext = true"
-            )
-        if not exposure.has_tokens:
-            reached += " and without tokens: every client that reaches it has all permissions"
-        elif exposure.raft:
-            reached += "; a process that reaches listen.raft can change all data, whatever the tokens are"
-        remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require" on every node'
-        alarms.append(Alarm("insecure_plaintext", reached, f"{remedy}, or listen on a network that only members reach"))
+    if exposure.plaintext_management or exposure.plaintext_raft:
+        alarms.append(_plaintext_alarm(config, exposure, is_accepted=bool(accepts_plaintext)))
     if exposure.admits_anyone:
-        detail = f"every client that reaches {management} has all permissions"
-        if not accepts_anyone:
-            raise ConfigError(
-                f"{detail}; set security.tokens to a tokens file (raftctl token create admin NAME writes a line), "
-                "or accept the risk with security.insecure_allow_anyone = true"
-            )
-        alarms.append(Alarm("insecure_anyone", detail, "set security.tokens"))
+        alarms.append(_anyone_alarm(config, is_accepted=bool(accepts_anyone)))
     return alarms
+
+
+def _plaintext_alarm(config: NodeConfig, exposure: Exposure, *, is_accepted: bool) -> Alarm:
+    """Return the alarm about the ports that other machines reach without encryption.
+
+    Raises:
+        ConfigError: The risk is not accepted.
+    """
+    ports = []
+    if exposure.plaintext_management:
+        ports.append(f"listen.management ({config.listen_management})")
+    if exposure.plaintext_raft:
+        ports.append(f"listen.raft ({config.listen_raft})")
+    detail = f"{' and '.join(ports)} can be reached from other machines, without encryption"
+    if not is_accepted:
+        remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require"'
+        raise ConfigError(
+            f"{detail}; {remedy} (docs/security.md), listen on 127.0.0.1, "
+            "or accept that others can read and change the traffic: security.insecure_allow_plaintext = true"
+        )
+    if not exposure.has_tokens:
+        detail += " and without tokens: every client that reaches it has all permissions"
+    elif exposure.raft:
+        detail += "; a process that reaches listen.raft can change all data, whatever the tokens are"
+    remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require" on every node'
+    return Alarm("insecure_plaintext", detail, f"{remedy}, or listen on a network that only members reach")
+
+
+def _anyone_alarm(config: NodeConfig, *, is_accepted: bool) -> Alarm:
+    """Return the alarm about a management endpoint that admits every client.
+
+    Raises:
+        ConfigError: The risk is not accepted.
+    """
+    detail = f"every client that reaches listen.management ({config.listen_management}) has all permissions"
+    if not is_accepted:
+        raise ConfigError(
+            f"{detail}; set security.tokens to a tokens file (raftctl token create admin NAME writes a line), "
+            "or accept the risk with security.insecure_allow_anyone = true"
+        )
+    return Alarm("insecure_anyone", detail, "set security.tokens")
 
 
 def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
@@ -438,7 +459,8 @@ def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
     except OSError as error:  # the file was removed in between
         raise ConfigError(f"{path} cannot be read: {error}") from error
     hint = f"make the node's user the owner of the file, then run: chmod 600 {quote(str(path))}"
-    return tokens, (Alarm(TOKENS_EXPOSED, exposed, hint),) if exposed else ()
+    alarms = (Alarm(TOKENS_EXPOSED, exposed, hint),) if exposed else ()
+    return tokens, alarms
 
 
 # -- values ----------------------------------------------------------------------------------------
@@ -505,12 +527,13 @@ def _optional(table: Mapping[str, object], where: str, kind: type[T]) -> T | Non
 def _need(table: Mapping[str, object], where: str, kind: type[T]) -> T:
     """Return the required setting with the full name `where`."""
     value = _optional(table, where, kind)
-    if value is None:
-        elsewhere = next((key for key, inner in table.items() if isinstance(inner, dict) and where in inner), None)
-        if elsewhere is not None:
-            raise ConfigError(f"{where} is in [{elsewhere}]; move it above the first [section]")
-        raise ConfigError(f"{where} is missing")
-    return value
+    if value is not None:
+        return value
+    # TOML puts a top-level setting into a section if it is written below that section's header.
+    for section, content in table.items():
+        if isinstance(content, dict) and where in content:
+            raise ConfigError(f"{where} is in [{section}]; move it above the first [section]")
+    raise ConfigError(f"{where} is missing")
 
 
 def _directory_as_typed(path: Path) -> Path:

@@ -20,7 +20,7 @@ def note_change(directory: Path, node_id: NodeId, command: str, **facts: object)
 
     Args:
         command: The name of the command of `raft-engine`.
-        facts: What the command was asked to do, and what it did. Values of None are left out.
+        facts: What the command was asked to do, and what it did. Values that are None, false, zero or empty are left out.
     """
     at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     line = {"at": at, "node": node_id, "event": "command", "who": _user(), "by": "user", "command": command}

@@ -114,7 +114,10 @@ class Contents(msgspec.Struct, frozen=True):
 
 
 class Store(Protocol):
-    """What the writer uses of its store. It sets `changes_max` and `verifies_absence`, and reads the rest."""
+    """What the writer uses of its store. It sets `changes_max` and `verifies_absence`, and reads the rest.
+
+    `changes_max` is the number of changed keys or moved pages for which one commit has enough free space.
+    """
 
     last_applied: LogId
     window_from: int
@@ -377,18 +380,13 @@ class LayerWriter:
         if self._state_files.is_parent_in_place():  # the loss of a whole data directory has its own error and advice
             database.check_in_place()
             self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
+        # Moving a page needs as much space as changing a key. If only `CHANGES_MIN` changes fit, no page is moved.
         vacuum_pages = min(VACUUM_PAGES, self._store.changes_max - CHANGES_MIN)
         self._write_and_checkpoint(database, layer, applied, vacuum_pages)
         is_disk_nearly_full = self._store.changes_max * SPACE_PER_CHANGE_BYTES < BULK_RESERVE_BYTES
         self._views.limit(database, is_disk_nearly_full=is_disk_nearly_full)
-        for job, result in layer.jobs:
-            result.set_result(job(database))
-        for reference in layer.views:
-            open_view(reference, database)
-        if self._converter is not None:
-            converted = self._converter.step(database, layer.items)
-            if converted is not None:
-                self._continue_converted(converted)
+        _serve_waiters(layer, database)
+        self._advance_conversion(layer, database)
         if layer.size_bytes > LAYER_BYTES // 2:
             self.write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
         # Do not vacuum while a deletion goes on, because the pages that a vacuum would move may be the next to be freed.
@@ -435,6 +433,14 @@ class LayerWriter:
                 return
             database.write({}, [], applied, window, pages)
 
+    def _advance_conversion(self, layer: Layer, database: Database) -> None:
+        """Do one step of the conversion, if there is one, and switch to the converted file when it is complete."""
+        if self._converter is None:
+            return
+        converted = self._converter.step(database, layer.items)
+        if converted is not None:
+            self._continue_converted(converted)
+
     def _continue_converted(self, path: Path) -> None:
         """Continue with a file that has the same state, unless a snapshot is being installed."""
         if not self._state_files.replacing.acquire(blocking=False):
@@ -469,7 +475,16 @@ class LayerWriter:
             on_failure(error)
 
 
+def _serve_waiters(layer: Layer, database: Database) -> None:
+    """Run the jobs and open the views that have waited for the layer's commit."""
+    for job, result in layer.jobs:
+        result.set_result(job(database))
+    for reference in layer.views:
+        open_view(reference, database)
+
+
 def _growth(key_count: int) -> int:
+    """Return the factor by which a store of this size multiplies a layer's time and sizes (see `GROWTH_MAX`)."""
     return min(max(1, round(key_count / KEYS_PER_GROWTH)), GROWTH_MAX)
 
 

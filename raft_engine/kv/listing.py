@@ -70,6 +70,9 @@ class Span(msgspec.Struct, frozen=True):
     def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
         """Like `rows`, but for a reply in msgpack. Blocks without a change are not decoded, and the
         page may be short.
+
+        The page consists of whole blocks, and ends before the first block that reaches a changed key. If no
+        block qualifies, the result is that of `rows`.
         """
         if limit < 2 * BLOCK_ROWS_MAX:
             return self.rows(limit)
@@ -77,20 +80,20 @@ class Span(msgspec.Struct, frozen=True):
         parts: list[memoryview] = []
         count = 0
         size = 0
-        last: bytes | None = None
+        last_key: bytes | None = None
+        has_more = bool(self.changes)  # the changes are left for a later page
         for block in read_blocks(self.connection, self.path, self.start, self.end):
             if block.last_key >= first_change or count + block.row_count > limit or size >= PAGE_BYTES:
+                has_more = True
                 break
             parts.append(block.rows_data)
             count += block.row_count
             size += len(block.data)
-            last = block.last_key
-        else:  # all stored keys are in this page, so only the changes can need another one
-            if not self.changes:
-                last = None
+            last_key = block.last_key
         if not count:
             return self.rows(limit)
-        return msgspec.Raw(b"".join([_ARRAY_32, count.to_bytes(4), *parts])), last
+        page = msgspec.Raw(b"".join([_ARRAY_32, count.to_bytes(4), *parts]))
+        return page, (last_key if has_more else None)
 
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `rows`, but read only the keys, from the index. Keys in the index have no CRC.
@@ -116,11 +119,14 @@ class Span(msgspec.Struct, frozen=True):
         GIL.
         """
         bounds = (self.start, self.end, limit)
-        count, size, joined = self.connection.execute(_JOINED_KEYS, bounds).get
-        keys: list[bytes] = joined.split(b"\n") if count and joined else []
-        if count and (
-            len(keys) != count or len(joined) != size + count - 1
-        ):  # a key contains a newline, or has not survived as text
+        count, key_bytes, joined = self.connection.execute(_JOINED_KEYS, bounds).get
+        if not count:
+            return []
+        keys: list[bytes] = joined.split(b"\n") if joined else []
+        # Splitting fails if a key contains a newline, or was altered when SQLite treated it as text.
+        separator_bytes = count - 1
+        is_split_correctly = len(keys) == count and len(joined) == key_bytes + separator_bytes
+        if not is_split_correctly:
             keys = [cast("bytes", key) for (key,) in self.connection.execute(_KEYS, bounds)]
         keys.sort()  # SQLite does not guarantee the order of the joined keys
         return keys
@@ -137,14 +143,16 @@ def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[tu
     return [size_of(connection, keys[at : at + ROWS_PER_STATEMENT]) for at in range(0, len(keys), ROWS_PER_STATEMENT)]
 
 
-def _growth(changes: Mapping[bytes, Item | None], old: Sequence[tuple[int, int]]) -> tuple[int, int]:
-    """Return by how many keys and bytes `changes` enlarge the database, given the stored sizes of
-    their keys. The database may already contain some of the changes.
+def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[tuple[int, int]]) -> tuple[int, int]:
+    """Return by how many keys and bytes `changes` enlarge the database, which may already contain some of them.
+
+    Args:
+        stored_sizes: The result of `_stored_sizes` for the changed keys.
     """
-    sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
-    old_keys = sum(count for count, _ in old)
-    old_bytes = sum(size for _, size in old)
-    return len(sizes) - old_keys, sum(sizes) - old_bytes
+    new_sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
+    old_keys = sum(count for count, _ in stored_sizes)
+    old_bytes = sum(size for _, size in stored_sizes)
+    return len(new_sizes) - old_keys, sum(new_sizes) - old_bytes
 
 
 @contextlib.contextmanager
@@ -174,7 +182,9 @@ def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tu
     with database.list_reader.transaction() as connection:
         meta = read_meta(connection, database.path)
         earlier = database.looked_up
-        if earlier.applied != meta.applied or not earlier.keys <= changes.keys():
+        # The earlier sizes are sums over batches, so they are useless if any of their keys is not among the changes.
+        is_reusable = earlier.applied == meta.applied and earlier.keys <= changes.keys()
+        if not is_reusable:
             earlier = LookedUp(applied=None, keys=set(), sizes=[])
         stored_sizes = earlier.sizes + _stored_sizes(connection, list(changes.keys() - earlier.keys))
         database.looked_up = LookedUp(meta.applied, set(changes), stored_sizes)

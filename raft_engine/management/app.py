@@ -73,16 +73,18 @@ class ManagementApp:
         self._key_values = KeyValueRoutes(self.context)
         self._open = OpenRequests(self.context, self._reply_problem)
         apps = [_EndpointApp(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
-        apps.sort(key=lambda app: not app.endpoint.is_call)  # calls come first, because the router tries routes in order
-        self._decoders = {app.endpoint.path: app.decoder for app in apps if app.endpoint.is_call}
-        self._routes = [
-            Route(app.endpoint.path.replace("membership/{id}", "membership/{id:int}"), app, methods=app.methods)
-            for app in apps
-        ]
+        call_apps = [app for app in apps if app.endpoint.is_call]
+        other_apps = [app for app in apps if not app.endpoint.is_call]
+        self._decoders = {app.endpoint.path: app.decoder for app in call_apps}
+        # The router tries the routes in order, so those of calls come first.
+        self._routes = [_route_to(app) for app in (*call_apps, *other_apps)]
         self._router = Router(self._routes, redirect_slashes=False)
 
     def standing(self) -> HeaderList:
-        """Return the headers of a reply to an unknown client. With tokens, they do not reveal the term or the leader."""
+        """Return the status headers of a reply to an unauthenticated client.
+
+        If the node has tokens, they do not reveal the term or the leader.
+        """
         return PLAIN_HEADERS if self.context.node.security.tokens else self.context.standing()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -100,8 +102,7 @@ class ManagementApp:
                 reply = await self._key_values.answer(scope, receive, fields)
                 await self.reply(scope, send, reply, self.context.standing())
             else:
-                # lets the router raise exceptions for unknown paths instead of answering in plain
-                # text
+                # With this key, the router raises an exception for an unknown path instead of answering in plain text.
                 scope["app"] = self
                 await self._router(scope, receive, send)
         except ClientGoneError:
@@ -111,8 +112,7 @@ class ManagementApp:
         finally:
             self._open.discard(scope)
             arriving.close()
-            # breaks a reference cycle with `receive`, which the garbage collector would have to
-            # free
+            # Break the reference cycle with `receive`, which the garbage collector would have to free.
             state.arriving = None
 
     async def answer_call(self, plain: PlainCall, scope: Scope, receive: Receive, send: Send) -> None:
@@ -337,6 +337,12 @@ class _EndpointApp:
         if self.endpoint.is_logged(call.body):
             state_of(scope).change = await call.context.node.audit.begin(scope, caller, call.body)
         return await self.endpoint.handle(call)
+
+
+def _route_to(app: _EndpointApp) -> Route:
+    """Return the route of an endpoint. The id of a member in its path matches only a number."""
+    path = app.endpoint.path.replace("membership/{id}", "membership/{id:int}")
+    return Route(path, app, methods=app.methods)
 
 
 def _lists_methods(problem: ProblemError, raw_path: bytes) -> bool:

@@ -108,8 +108,8 @@ class Discovery:
         answering_ids = _answering_ids(answers.values())
         missing = {url: node for url, node in homes.items() if node not in answering_ids}
         # A member that has answered at another URL need not answer at its own.
-        needless = [url for url in homes if url not in missing and url not in self.endpoints]
-        answers = {url: answer for url, answer in answers.items() if not (url in needless and _is_silent(answer))}
+        optional_homes = [url for url in homes if url not in missing and url not in self.endpoints]
+        answers = {url: answer for url, answer in answers.items() if not (url in optional_homes and _is_silent(answer))}
 
         if self._http.has_time and _silent_leader(answers, members) is not None:
             answers = self._of_one_cluster(answers | self._ask_again(answers, via))  # by now another node may lead
@@ -141,7 +141,7 @@ class Discovery:
         """
         direct = [url for url, answer in answers.items() if not _is_silent(answer) and url not in via]
         again = self._ask_all(direct, self._http.poll_timeout_s)
-        return {url: answer for url, answer in again.items() if len(_answering_ids([answers[url], answer])) < 2}
+        return {url: answer for url, answer in again.items() if not _are_of_different_nodes(answers[url], answer)}
 
     def _worth_waiting_for(
         self,
@@ -187,16 +187,16 @@ class Discovery:
             while missing and (reply := search.next(str(first.node_id))) is not None:
                 answer = self._answer(reply, endpoint)
                 status, _raw = answer
-                if not isinstance(status, CtlError) and status.cluster == first.cluster and status.node_id in missing:
-                    home = missing.pop(status.node_id)
-                    self._closed[home + _STATUS] = _error_of(answers[home])
-                    answers[home] = answer
-                    via[home] = endpoint
+                if isinstance(status, CtlError) or status.cluster != first.cluster or status.node_id not in missing:
+                    continue
+                home = missing.pop(status.node_id)
+                self._closed[home + _STATUS] = _error_of(answers[home])
+                answers[home] = answer
+                via[home] = endpoint
             if search.is_balancer:
                 self.balancers.add(endpoint)
                 for home in missing.values():
-                    why = f"{_error_of(answers[home]).message}; {endpoint} led to other nodes {search.tries} times"
-                    answers[home] = CtlError("unreachable", why, hint=IS_IT_THERE), None
+                    answers[home] = _not_found_behind(endpoint, search.tries, answers[home])
         return via
 
     def _ask_for_informed_node(self, answers: dict[str, Answer]) -> None:
@@ -339,31 +339,35 @@ class Discovery:
         asking = ParallelCalls(ask)
         asking.add(asked)
         answers: dict[str, Answer] = {}
-        members: Mapping[str, int] = {}  # the id by URL, according to the answers so far
+        # These three follow the answers so far. Both mappings have the node id by URL.
+        current_homes: Mapping[str, int] = {}
+        homes_to_try: Mapping[str, int] = {}
         answering_ids: set[int] = set()
 
         def is_needed(url: str, homes: Mapping[str, int]) -> bool:
             """Return whether a URL is an endpoint, or is the home of a node that has not answered anywhere."""
-            return url in self.endpoints or homes.get(url, 0) not in {0, *answering_ids}
+            if url in self.endpoints:
+                return True
+            node = homes.get(url)
+            return bool(node) and node not in answering_ids
 
-        homes = members
-        while any(is_needed(url, homes) for url in asked if url not in answers):
+        while any(is_needed(url, homes_to_try) for url in asked if url not in answers):
             if (came := asking.next()) is None:
                 break
             replying_url, reply = came
             answers[replying_url] = self._answer(reply, replying_url)
-            own = _reject_foreign(answers, self.identity.meant).values()
-            members = _ids_by_url(_members(own))
-            answering_ids = _answering_ids(own)
+            own_answers = _reject_foreign(answers, self.identity.meant).values()
+            current_homes = _ids_by_url(_members(own_answers))
+            answering_ids = _answering_ids(own_answers)
             # Nodes that know no members may have lost their disks, so try the members that were known earlier.
-            homes = self.identity.former_members if answering_ids and not members else members
-            more = [url for url in homes if url not in asked and is_needed(url, homes)]
-            asking.add(more)
-            asked += more
-        answering_members = members.keys() & _statuses(answers).keys()
-        return {
-            url: answers[url] for url in asked if url in answers and (is_needed(url, members) or url in answering_members)
-        }
+            homes_to_try = self.identity.former_members if answering_ids and not current_homes else current_homes
+            unasked = [url for url in homes_to_try if url not in asked and is_needed(url, homes_to_try)]
+            asking.add(unasked)
+            asked += unasked
+
+        answering_homes = current_homes.keys() & _statuses(answers).keys()
+        kept = [url for url in asked if is_needed(url, current_homes) or url in answering_homes]
+        return {url: answers[url] for url in kept if url in answers}
 
     @property
     def may_wait(self) -> bool:
@@ -401,6 +405,8 @@ class Discovery:
         return self._as_asked(status), raw
 
     def _as_asked(self, status: NodeStatus) -> NodeStatus:
+        """Return the status with `https` in its management URLs, if this client always uses TLS."""
+
         def address(one: Address) -> Address:
             return msgspec.structs.replace(one, management=self._http.as_asked(one.management))
 
@@ -411,6 +417,7 @@ class Discovery:
         return msgspec.structs.replace(status, membership=membership, advertised=address(status.advertised))
 
     def _remember(self, observed: Observation) -> None:
+        """Keep the URLs and the leader of a poll for later requests."""
         self.urls = {
             node.node_id: node.management for node in observed.nodes if node.node_id is not None and node.management
         }
@@ -487,10 +494,14 @@ class Discovery:
             return url
         if (node, home) not in self._is_at:
             status, _raw = self._ask_all([home], self._http.poll_timeout_s)[home]
-            self._is_at[node, home] = (
-                not isinstance(status, CtlError) and self.identity.id in {"", status.cluster_id} and status.node_id == node
-            )
+            self._is_at[node, home] = self._is_status_of(node, status)
         return home if self._is_at[node, home] else url
+
+    def _is_status_of(self, node: int, status: NodeStatus | CtlError) -> bool:
+        """Return whether a status comes from `node` of the expected cluster, or of any cluster if none is expected."""
+        if isinstance(status, CtlError):
+            return False
+        return self.identity.id in {"", status.cluster_id} and status.node_id == node
 
 
 def _statuses(answers: Mapping[str, Answer]) -> dict[str, NodeStatus]:
@@ -510,6 +521,12 @@ def _is_silent(answer: Answer) -> bool:
 
 def _error_of(silent: Answer) -> CtlError:
     return cast("CtlError", silent[0])
+
+
+def _not_found_behind(balancer: str, tries: int, silent: Answer) -> Answer:
+    """Return the answer of a silent member, with the addition that a balancer has not led to it either."""
+    why = f"{_error_of(silent).message}; {balancer} led to other nodes {tries} times"
+    return CtlError("unreachable", why, hint=IS_IT_THERE), None
 
 
 def _knows_leader(status: NodeStatus) -> bool:
@@ -550,6 +567,11 @@ def _ids_by_url(members: Mapping[int, Address]) -> dict[str, int]:
 
 def _answering_ids(answers: Iterable[Answer]) -> set[int]:
     return {status.node_id for status, _raw in answers if not isinstance(status, CtlError)}
+
+
+def _are_of_different_nodes(one: Answer, other: Answer) -> bool:
+    """Return whether both answers are statuses, and have different node ids."""
+    return len(_answering_ids([one, other])) == 2
 
 
 def _reports(

@@ -57,7 +57,6 @@ class NoTimeLeftError(CtlError):
 class Http:
     """Sends the HTTP requests of one command.
 
-
     Attributes:
         poll_limit_s: The timeout of a status poll of several nodes. By default, polls use the request timeout.
         deadline: No request starts or lasts beyond it. A default deadline does not count the time in which large
@@ -177,7 +176,11 @@ class Http:
 
     @contextmanager
     def _shown(self, method: str, url: str) -> Iterator[list[str]]:
-        """Print the request with --verbose, whatever its outcome. The caller appends the outcome to the yielded list."""
+        """With --verbose, print a line such as `GET URL -> 200 in 3 ms`, however the request ends.
+
+        If the request succeeds, the caller appends the words before the duration (here `200 in`) to the
+        yielded list.
+        """
         begun = time.monotonic()
         outcome: list[str] = []
         try:
@@ -188,7 +191,8 @@ class Http:
         finally:
             if self.verbose:
                 took_ms = (time.monotonic() - begun) * 1000
-                sys.stderr.write(f"{method} {url} -> {outcome[0] if outcome else 'interrupted, after'} {took_ms:.0f} ms\n")
+                ending = outcome[0] if outcome else "interrupted, after"
+                sys.stderr.write(f"{method} {url} -> {ending} {took_ms:.0f} ms\n")
 
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
         all_headers = {**_OURS, **(headers or {})}
@@ -285,8 +289,7 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
         return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
     if isinstance(error, StatusError) and error.status == 403:
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
-    may_be_slow = isinstance(error, ConnectTimeoutError) if isinstance(error, NotSentError) else method == "GET"
-    if cut_by is not None and may_be_slow:
+    if cut_by is not None and _may_only_need_time(error, method):
         return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", cut_by)
     if isinstance(error, ProxyRefusedError):
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
@@ -300,6 +303,16 @@ def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_b
     return CtlError(
         "reply_lost", message, hint=Advice("the change may have been carried out", "check with", Command("status"))
     )
+
+
+def _may_only_need_time(error: NotSentError | NoReplyError, method: str) -> bool:
+    """Return whether a failure may be reported as a mere lack of time.
+
+    A change that was sent never is, because it may have been carried out.
+    """
+    if isinstance(error, NotSentError):
+        return isinstance(error, ConnectTimeoutError)
+    return method == "GET"
 
 
 def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -> CtlError:

@@ -87,7 +87,10 @@ def _warn_of_clocks(
     there was a warning.
     """
     conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
-    warnings = [str(max(conflicts))] if conflicts else []
+    warnings = []
+    if conflicts:
+        latest_conflict = max(conflicts)
+        warnings.append(str(latest_conflict))
     for node, (least_ahead_s, most_ahead_s) in session.client.clocks(nodes).items():
         apart_s = max(least_ahead_s, -most_ahead_s)  # the difference that is certain, in either direction
         if apart_s > _CLOCKS_APART_S:
@@ -99,16 +102,17 @@ def _warn_of_clocks(
 
 
 def _runs_folded(events: Sequence[Event]) -> list[Event]:
-    """Return the events, with all actions of a run folded into one event."""
-    folded: dict[object, Event] = {}
-    for place, one in enumerate(events):
-        if one.kind == "action" and one.run:
+    """Return the events, with all actions of one operator in a run folded into one event, at the place of the first."""
+    folded: list[Event] = []
+    seen: set[tuple[str, str | None]] = set()
+    for one in events:
+        if one.kind != "action" or not one.run:
+            folded.append(one)
+        elif (one.run, one.who) not in seen:
+            seen.add((one.run, one.who))
             what = f"{one.command} (run {one.run})" if one.command else f"run {one.run}"
-            run = Event(at=one.at, kind=one.kind, node=one.node, what=what, who=one.who, reason=one.reason)
-            folded.setdefault((one.run, one.who), run)
-        else:
-            folded[place] = one
-    return list(folded.values())
+            folded.append(Event(at=one.at, kind=one.kind, node=one.node, what=what, who=one.who, reason=one.reason))
+    return folded
 
 
 def _latest(session: Session, events: list[Event], count: int) -> list[Event]:

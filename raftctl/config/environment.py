@@ -56,7 +56,7 @@ def without_secrets() -> dict[str, str]:
 
 def _is_secret(name: str, value: str) -> bool:
     if name in {"RAFTCTL_USER", "ETCDCTL_USER", "ETCDCTL_USERNAME"}:
-        return ":" in value
+        return ":" in value  # as in USER:PASSWORD
     return name in {"ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN", *(f"RAFTCTL_{secret}" for secret in SECRETS)}
 
 

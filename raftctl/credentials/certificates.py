@@ -50,7 +50,8 @@ def new_authority(domain: str, days: int) -> Pair:
     """
     key = ec.generate_private_key(ec.SECP256R1())
     own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    name = _name(f"{domain[: _COMMON_NAME_MAX - 12]} CA {own.digest.hex()[:8]}")
+    suffix = f" CA {own.digest.hex()[:8]}"
+    name = _name(domain[: _COMMON_NAME_MAX - len(suffix)] + suffix)
     builder = _builder(name, name, key.public_key(), _after(days))
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_key_usage(signs_certificates=True), critical=True)

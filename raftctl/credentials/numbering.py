@@ -1,6 +1,5 @@
 """Decides what the hosts typed for `cluster new` mean: further machines, or a correction of earlier machines.
 
-
 A machine can be corrected until its node has been a member. `ID=HOST` corrects one machine. Hosts without ids
 replace the whole earlier list if they evidently repeat it (see `_spare_ids`). Otherwise they are further machines,
 so that a script may name one machine at a time.
@@ -38,29 +37,39 @@ def numbered(
     """Return the typed machines with their ids, and the earlier machines that are dropped.
 
     Args:
-        typed: The machines of the command line.
+        typed: The machines of the command line. One that was typed without an id has the `node_id` 0.
         present: The earlier machines, by id.
         members: The ids that are or were members. Their machines are neither changed nor dropped.
     """
     unused = {node_id: one for node_id, one in present.items() if node_id not in members}
-    named = {one.node_id for one in typed} - {0}
-    ids_at = {one.place: node_id for node_id, one in unused.items() if node_id not in named}
-    spare = [] if named else _spare_ids(typed, unused, is_formed=bool(members))
-    last = max([0, *present, *members, *named])
+    typed_ids = {one.node_id for one in typed if one.node_id}
+    earlier_id_at = {one.place: node_id for node_id, one in unused.items() if node_id not in typed_ids}
+    spare = [] if typed_ids else _spare_ids(typed, unused, is_formed=bool(members))
+    highest_id = max([0, *present, *members, *typed_ids])
     machines = []
     for one in typed:
-        node_id = one.node_id or ids_at.get(one.place)  # the typed id, or that of the earlier machine at this address
-        if not node_id and spare:
+        if one.node_id:
+            node_id = one.node_id
+        elif earlier_id := earlier_id_at.get(one.place):
+            node_id = earlier_id
+        elif spare:
             node_id = spare.pop(0)
-        elif not node_id:
-            last += 1
-            node_id = last
+        else:
+            highest_id += 1
+            node_id = highest_id
         machines.append(one._replace(node_id=node_id))
     return machines, _dropped(unused, machines, spare)
 
 
 def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_formed: bool) -> list[int]:
-    """Return the ids of the earlier machines that hosts without ids replace. There are none if the hosts are further machines."""
+    """Return the ids of the earlier machines that hosts without ids replace.
+
+    There are none if the hosts are further machines. The hosts count as a corrected list in three cases:
+
+    - They repeat most of the unused machines.
+    - They repeat at least one, and there are at least as many hosts as unused machines.
+    - The cluster is not formed yet, and there are several hosts, exactly as many as unused machines.
+    """
     ids_at = {one.place: node_id for node_id, one in unused.items()}
     kept = {ids_at[one.place] for one in typed if one.place in ids_at}
     repeats_most = 2 * len(kept) > len(unused)

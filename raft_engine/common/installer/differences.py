@@ -10,6 +10,7 @@ from typing import Any, Final
 VERSION: Final = "version"
 """The name of the difference in the software. No setting has this name."""
 _STAGES: Final = ("dev", "a", "b", "rc", "", "post")
+"""The stages of a version in ascending order. "" stands for the release itself."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +62,10 @@ def shown(value: object) -> str:
 
 
 def _without_secrets(value: object) -> object:
-    """Settings only name the files with secrets, but an address may have been written with a login."""
+    """Return a value with `***` in place of a login, as in `https://LOGIN@host` or `user:password@host`.
+
+    Settings only name the files with secrets, but an address may have been written with a login.
+    """
     if isinstance(value, list):
         return [_without_secrets(one) for one in value]
     return re.sub(r"(?<=://).*@|^[^/]*:[^/]*@", "***@", value) if isinstance(value, str) else value
@@ -80,4 +84,8 @@ def supports_repair_timer(version: str) -> bool:
 def version_order(version: str) -> tuple[list[int], list[tuple[int, int]]]:
     """Return the key that sorts the versions of wheels, with a pre-release before its release (PEP 440)."""
     stages = re.findall("(dev|a|b|rc|post)([0-9]+)", version.partition("+")[0])
-    return release_of(version), [(_STAGES.index(stage), int(number)) for stage, number in [*stages, ("", "0")]]
+    release = release_of(version)
+    ranks = [(_STAGES.index(stage), int(number)) for stage, number in stages]
+    # Every key ends with the rank of a release. So 1.0 sorts after 1.0rc1, and 1.0rc1 after 1.0rc1.dev1.
+    ranks.append((_STAGES.index(""), 0))
+    return release, ranks

@@ -1,8 +1,8 @@
 """Converts plain data to an annotated type.
 
-This is needed for states of version 2, and for attributes whose annotation has changed. Python does
-not enforce annotations, so a state may hold None or a scalar of another type anywhere. Such values
-are kept as they are.
+This is needed for snapshots of version 2, which hold plain msgpack (`announcing.py` lists the
+versions), and for attributes whose annotation has changed. Python does not enforce annotations,
+so a state may hold None or a scalar of another type anywhere. Such values are kept as they are.
 """
 
 from __future__ import annotations
@@ -51,19 +51,15 @@ def convert(value: Any, annotation: Any) -> Any:
 
 
 def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], problem: Exception) -> Any:
+    """Return a dict as a record or a mapping of the class `cls`. Raise `problem` if the class is neither."""
     if is_typeddict(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct):
         hints = hints_of(cls)
         fields = {name: convert(item, hints[name]) for name, item in value.items() if name in hints}
-        if is_typeddict(cls):
-            return fields
-        if issubclass(cls, msgspec.Struct):
-            return new_struct(cls, fields)
-        record = object.__new__(cls)
-        set_fields(record, fields, is_old=True)
-        return record
+        return _new_record(cls, fields)
     if not issubclass(cls, Mapping):
         raise problem
-    key_type, item_type = (*arguments, Any, Any)[:2]
+    key_type = arguments[0] if arguments else Any
+    item_type = arguments[1] if len(arguments) > 1 else Any
     items = {convert(key, key_type): convert(item, item_type) for key, item in value.items()}
     if cls is defaultdict:
         factory = get_origin(item_type) or item_type
@@ -71,20 +67,37 @@ def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], prob
     return cls(items) if issubclass(cls, dict) else items
 
 
+def _new_record(cls: Any, fields: dict[str, Any]) -> Any:
+    """Return a TypedDict, a Struct or a dataclass with these fields."""
+    if is_typeddict(cls):
+        return fields
+    if issubclass(cls, msgspec.Struct):
+        return new_struct(cls, fields)
+    record = object.__new__(cls)
+    set_fields(record, fields, is_old=True)
+    return record
+
+
 def _from_list(value: Any, cls: Any, arguments: tuple[Any, ...], problem: Exception) -> Any:
-    if hasattr(cls, "_fields"):
+    """Return a list or a tuple as a collection of the class `cls`. Raise `problem` if the class is not a suitable one."""
+    is_named_tuple = hasattr(cls, "_fields")
+    if is_named_tuple:
         hints = hints_of(cls)
         return cls(*(convert(item, hints.get(name, Any)) for name, item in zip(cls._fields, value, strict=False)))
-    if cls is tuple and len(arguments) == len(value) and ... not in arguments:
+    has_type_for_each_item = cls is tuple and len(arguments) == len(value) and ... not in arguments
+    if has_type_for_each_item:
         return tuple(map(convert, value, arguments))
-    if not issubclass(cls, list | tuple | set | frozenset | deque) and not issubclass(list, cls):
+    is_concrete_collection = issubclass(cls, list | tuple | set | frozenset | deque)
+    accepts_list = issubclass(list, cls)  # such as `Sequence` or `Iterable`
+    if not (is_concrete_collection or accepts_list):
         raise problem
-    items = [convert(item, arguments[0] if arguments else Any) for item in value]
-    return items if issubclass(list, cls) else cls(items)
+    item_type = arguments[0] if arguments else Any
+    items = [convert(item, item_type) for item in value]
+    return items if accepts_list else cls(items)
 
 
 def like(value: Any, first: Any) -> Any:
-    """Convert a dict to the kind of dict that the attribute's first value has."""
+    """Convert a dict to the same kind of dict as `first`, which is the attribute's initial value."""
     if isinstance(value, dict) and type(first) is defaultdict and first.default_factory is not None:
         return defaultdict(first.default_factory, value)
     if type(value) is dict and type(first) in (Counter, OrderedDict):

@@ -5,11 +5,12 @@ detect this. Its monotonic clock is set back too, so for a moment the node trust
 lease reads guarantee nothing.
 
 The followers hold entries of the leader's term that the leader does not know. So the leader must
-stop at their first answer (`RolledBack`), and must be excluded.
+stop at their first answer (`RolledBack`), and fence its directory, so that it stays out of the
+cluster after a restart.
 
-The limits are the same as for an older disk image (`sim/nemesis`): every other voter holds
-everything that the leader held. Followers are not tested separately, because a restored follower is
-detected in the same way as an older disk.
+The fault is injected only if every other voter holds everything that the leader holds, as for an
+older disk image (`may_be_put_back` in `sim/nemesis`). Followers are not tested separately, because a
+restored follower is detected in the same way as an older disk.
 
 Before it stops, such a leader may write new entries with the same ids as those that it has forgotten.
 So it is exempt from the check of log matching. These entries must never be committed.
@@ -22,15 +23,30 @@ from __future__ import annotations
 import copy
 import random
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.core.leader import LeaderState
 from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.node import SavedDisk, SimNode, Wiped
+from raft_engine.types.ids import Lineage
+from raft_engine.types.log_id import LogId
 
 TRIES_MAX: Final = 100
 TRY_AGAIN_MS: Final = 3.0
-"""The time between two attempts to find a moment without pending requests."""
+"""The time between two attempts to find a suitable moment for saving, or for restoring."""
+_RESTORE_AFTER_MIN_MS: Final = 300
+_RESTORE_AFTER_SPREAD_MS: Final = 1500
+
+
+class _SavedLeader(NamedTuple):
+    """A leader's disk and memory at one moment."""
+
+    image: SavedDisk
+    leading: LeaderState
+    start_number: int
+    membership_id: LogId
+    clock_ms: float
+    lineage: Lineage
 
 
 def put_leader_back(
@@ -40,7 +56,13 @@ def put_leader_back(
     dice: random.Random,
     tries: int = TRIES_MAX,
 ) -> None:
-    """Save the leader's memory and disk. Restore both later if it still leads."""
+    """Save the leader's memory and disk. Restore both later if it still leads.
+
+    Args:
+        may_be_put_back: Returns whether the cluster can tolerate the fault on a node at this moment.
+        serial: The number under which the fault is recorded.
+        tries: How often to try again if the leader has pending requests.
+    """
     node = simulation.leader()
     if node is None or node.leading is None:
         return
@@ -48,40 +70,66 @@ def put_leader_back(
         if tries:
             simulation.at(TRY_AGAIN_MS, lambda: put_leader_back(simulation, may_be_put_back, serial, dice, tries - 1))
         return
+    saved = _save(node, node.leading)
+
+    def restore_when_possible(tries_left: int) -> None:
+        if node.start_number != saved.start_number or node.leading is None or simulation.chaos.is_over:
+            return
+        if _has_only_appended(node, saved) and may_be_put_back(node):
+            simulation.note_fault(serial, "resumed_memory", node.me, f" forgets {_entries_since(node, saved)} entries")
+            _restore(simulation, node, saved)
+        elif tries_left:
+            simulation.at(TRY_AGAIN_MS, lambda: restore_when_possible(tries_left - 1))
+
+    delay_ms = _RESTORE_AFTER_MIN_MS + dice.random() * _RESTORE_AFTER_SPREAD_MS
+    simulation.at(delay_ms, lambda: restore_when_possible(TRIES_MAX))
+
+
+def _save(node: SimNode, leading: LeaderState) -> _SavedLeader:
     disk = node.disk.copy()
     disk.settle()
-    image = SavedDisk(disk, node.durable.copy(), (), node.me)
-    leading = copy.deepcopy(node.leading)
-    start_number = node.start_number
-    membership = node.state.effective.log_id
-    clock = node.clock()
-    lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
+    return _SavedLeader(
+        image=SavedDisk(disk, node.durable.copy(), (), node.me),
+        leading=copy.deepcopy(leading),
+        start_number=node.start_number,
+        membership_id=node.state.effective.log_id,
+        clock_ms=node.clock(),
+        lineage=node.handshakes.boots.mine if node.handshakes is not None else (),
+    )
 
-    def put_back(tries: int) -> None:
-        if node.start_number != start_number or node.leading is None or simulation.chaos.is_over:
-            return
-        lost = node.durable.last.index - image.durable.last.index
-        is_same = node.state.effective.log_id == membership and node.state.vote == leading.vote
-        if lost <= 0 or not is_same or not may_be_put_back(node):
-            if tries:
-                simulation.at(TRY_AGAIN_MS, lambda: put_back(tries - 1))
-            return
-        simulation.note_fault(serial, "resumed_memory", node.me, f" forgets {lost} entries")
-        simulation.stop(node)
-        node.hold(image)
-        simulation.record(node, Wiped("rolled_back", image.durable.last), [])
-        node.set_clock(node.rate, clock - node.clock())
-        simulation.void_leases()
-        restored = node.start()
-        # A new process stands in for the resumed one. It gets the saved leadership before its first event.
-        if restored is not None:
-            _lead_on(node, leading)
-            if node.handshakes is not None:
-                node.handshakes.lineage = lineage  # the node continues with the same boot
-            node.begin(restored)
-            simulation.reconnect_all()
 
-    simulation.at(300 + dice.random() * 1500, lambda: put_back(TRIES_MAX))
+def _entries_since(node: SimNode, saved: _SavedLeader) -> int:
+    """Return how many entries have become durable on the node since it was saved."""
+    return node.durable.last.index - saved.image.durable.last.index
+
+
+def _has_only_appended(node: SimNode, saved: _SavedLeader) -> bool:
+    """Return whether the node has new entries to forget, but still has the saved membership and vote."""
+    has_new_entries = _entries_since(node, saved) > 0
+    has_same_membership_and_vote = (
+        node.state.effective.log_id == saved.membership_id and node.state.vote == saved.leading.vote
+    )
+    return has_new_entries and has_same_membership_and_vote
+
+
+def _restore(simulation: SimCluster, node: SimNode, saved: _SavedLeader) -> None:
+    """Set the node's disk, clock and leadership back to the saved ones.
+
+    A new process stands in for the resumed one. It gets the saved leadership before its first event.
+    """
+    simulation.stop(node)
+    node.hold(saved.image)
+    simulation.record(node, Wiped("rolled_back", saved.image.durable.last), [])
+    node.set_clock(node.rate, jump_ms=saved.clock_ms - node.clock())
+    simulation.void_leases()
+    restored = node.start()
+    if restored is None:
+        return
+    _lead_on(node, saved.leading)
+    if node.handshakes is not None:
+        node.handshakes.lineage = saved.lineage  # the node continues with the same boot
+    node.begin(restored)
+    simulation.reconnect_all()
 
 
 def _is_quiet(node: SimNode, leading: LeaderState) -> bool:

@@ -215,12 +215,23 @@ class Operators:
             targets = leader.leading.progress.values() if leader.leading is not None else ()
             if any(progress.mode is Mode.REVERTED for progress in targets) and self._chance.random() < 0.3:
                 self.allow_all()
-        for node in simulation.nodes.values():
-            if node.broken and not node.under_repair and (leader is None or not _is_known(leader, node)):
-                present = simulation.leader()  # a repair may have changed it
-                if present is not None and not _is_known(present, node):
-                    self.lose(node, self._chance)  # replacing a node that is not a member is safe at any time
+        self._replace_broken_non_members(leader)
         simulation.at(LOOK_EVERY_MS, lambda: self.look(look_at_copies))
+
+    def _replace_broken_non_members(self, earlier_leader: SimNode | None) -> None:
+        """Give a blank directory to each node that does not start and is not a member, which is safe at any time.
+
+        A repair may have changed the leader since `earlier_leader` was found. So a node is left alone if either
+        leader knows it, or if no node leads.
+        """
+        for node in self._simulation.nodes.values():
+            if not node.broken or node.under_repair:
+                continue
+            if earlier_leader is not None and _is_known(earlier_leader, node):
+                continue
+            leader = self._simulation.leader()
+            if leader is not None and not _is_known(leader, node):
+                self.lose(node, self._chance)
 
     def _repair(self, node: SimNode, leader: SimNode) -> None:
         """Bring back a member that does not start: mostly by `rejoin` if that is possible, and otherwise by `lose`."""

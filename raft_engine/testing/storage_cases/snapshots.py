@@ -104,9 +104,9 @@ def check_an_unknown_snapshot_is_refused(snapshots: SnapshotStorage) -> None:
 
 
 def _receives(
-    open_snapshots: OpenSnapshots, pieces: Callable[[list[tuple[int, bytes]]], Iterable[tuple[int, bytes]]]
+    open_snapshots: OpenSnapshots, rearrange: Callable[[list[tuple[int, bytes]]], Iterable[tuple[int, bytes]]]
 ) -> None:
-    """Check that a snapshot is received completely when its pieces are sent as `pieces` rearranges them.
+    """Check that a snapshot is received completely when its pieces are sent as `rearrange` returns them.
 
     One store plays both sides. It builds the snapshot, then builds a newer one so that it no longer
     has the first, and then receives the first.
@@ -116,7 +116,7 @@ def _receives(
     shipped = _shipped(snapshots, meta, 997)
     snapshots.build(log_id(1, 12), stored(1, 1, 1), [b"mine"])
     complete = False
-    for offset, data in pieces(shipped):
+    for offset, data in rearrange(shipped):
         is_last = offset + len(data) == meta.size_bytes
         stored_bytes, complete = snapshots.receive(meta, offset, data, done=is_last)
         assert stored_bytes <= meta.size_bytes

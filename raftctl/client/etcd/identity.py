@@ -37,8 +37,9 @@ class Identity:
     def __init__(self, context: str | None = None, named: str | None = None) -> None:
         self._context = context
         self._is_named = bool(named)
-        known = recall(context) if context is not None else None
-        self._known = known if known is not None and named in {None, known.id} else None
+        recalled = recall(context) if context is not None else None
+        self._known = recalled if recalled is not None and named in {None, recalled.id} else None
+        """The last record of the cluster. A recalled record is ignored if the context names another id."""
         self.id = named or (self._known.id if self._known is not None else "")
         self.urls: tuple[str, ...] = tuple(self._known.nodes) if self._known is not None else ()
         self._remember_at = 0.0
@@ -94,12 +95,16 @@ class Identity:
         self.urls = tuple({**nodes, **known.nodes})
         self.is_in_use = True
         self._known = known
-        is_only_revision_new = known == msgspec.structs.replace(before, revision=known.revision)
-        is_due = time.monotonic() >= self._remember_at or not is_only_revision_new
+        self._save_if_due(known, before)
+        return known.revision if known.went_back else 0
+
+    def _save_if_due(self, known: KnownCluster, before: KnownCluster) -> None:
+        """Remember the cluster for its context: at intervals while only the revision changes, and otherwise at once."""
+        has_other_changes = known != msgspec.structs.replace(before, revision=known.revision)
+        is_due = time.monotonic() >= self._remember_at or has_other_changes
         if self._context is not None and is_due:
             remember(self._context, known)
             self._remember_at = time.monotonic() + _REMEMBER_EVERY_S
-        return known.revision if known.went_back else 0
 
     def resume(self, cluster_id: str, urls: Iterable[str]) -> None:
         """Add the members from the journal of a run, unless the command is for a different cluster."""

@@ -21,10 +21,12 @@ def outdated_settings(report: Report, reported: NodeSettings | CtlError) -> list
     """Return the names of the tuning settings whose value in the running node differs from its node.toml.
 
     Paths and addresses are not compared, because a node reports them in another form than the file has.
+    A setting is also skipped if the node does not report it, or reports a value of another type.
     """
     used = reported.settings if isinstance(reported, NodeSettings) else {}
     tuning = {name: value for name, value in report.settings.items() if name.startswith(("raft.", "storage.", "kv."))}
-    return [name for name, value in tuning.items() if type(used.get(name)) is type(value) and used[name] != value]
+    comparable = {name: value for name, value in tuning.items() if type(used.get(name)) is type(value)}
+    return [name for name, value in comparable.items() if used[name] != value]
 
 
 def why_not_applied(session: Session, folder: CertificateFolder, node: int, url: str, report: Report) -> str:
@@ -38,7 +40,9 @@ def why_not_applied(session: Session, folder: CertificateFolder, node: int, url:
             return f"cannot be asked: {status.message}"
         if (status.cluster.lower(), status.node_id) != (folder.domain, node):
             return f"is not the node that answers at {url}"
-        settings = client.settings([node], tag_of([*folder.tokens(), *strays_in(folder, [report])]))[node]
+        # The node must confirm the directory's tokens, and any further ones that its machine has.
+        expected_tokens = [*folder.tokens(), *strays_in(folder, [report])]
+        settings = client.settings([node], tag_of(expected_tokens))[node]
     if isinstance(settings, CtlError):
         return f"does not confirm the tokens of {folder.tokens_file}: {settings.message}"
     if alarm := next((alarm for alarm in status.alarms if alarm.code in _NOT_LOADED), None):

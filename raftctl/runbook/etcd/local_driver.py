@@ -88,19 +88,34 @@ def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
     Args:
         initial_cluster: `NAME=PEER-URL` of all members, separated by commas.
     """
-    if process.file_options is not None:  # such a member is only started with data, so it needs no list
+    # etcd needs the initial members only if it has no data, and `process_of` refuses to wipe a member with a file.
+    if process.file_options is not None:
         return process
+    words = _joining_words(process, initial_cluster)
+    return msgspec.structs.replace(process, words=words, variables=_joining_variables(process))
+
+
+def _joining_words(process: MemberProcess, initial_cluster: str) -> list[str]:
+    """Return the command line, with the options for joining `initial_cluster` in place of those for forming a cluster."""
     members = [member.partition("=") for member in initial_cluster.split(",")]
-    own = ",".join(url for name, _, url in members if name == process.member_name)
+    own_peer_urls = ",".join(url for name, _, url in members if name == process.member_name)
     words = process.words[:1]
     for name, value, _at in options_of(process.words[1:]):
         if name not in _REPLACED and not name.startswith("discovery"):
             words.append(f"--{name}={value}")
     words += [f"--initial-cluster={initial_cluster}", "--initial-cluster-state=existing"]
-    words.append(f"--initial-advertise-peer-urls={own}")
-    replaced = {*map(_variable, _REPLACED), *(name for name in process.variables if name.startswith("ETCD_DISCOVERY"))}
-    variables = {name: value for name, value in process.variables.items() if name not in replaced}
-    return msgspec.structs.replace(process, words=words, variables=variables)
+    words.append(f"--initial-advertise-peer-urls={own_peer_urls}")
+    return words
+
+
+def _joining_variables(process: MemberProcess) -> dict[str, str]:
+    """Return the variables, without those of the options that `_joining_words` replaces or drops."""
+    replaced = {_variable(option) for option in _REPLACED}
+    return {
+        name: value
+        for name, value in process.variables.items()
+        if name not in replaced and not name.startswith("ETCD_DISCOVERY")
+    }
 
 
 def process_of(name: str, client_url: str, start: str | None, *, wipes: bool = False) -> MemberProcess:
@@ -174,10 +189,14 @@ def _restarted(name: str, running: MemberProcess, start: str) -> MemberProcess:
         ("data-dir", running.data_dir, process.data_dir),
         ("wal-dir", running.path("wal-dir"), process.path("wal-dir")),
     ):
-        if (old and old.resolve()) != (new and new.resolve()):
+        if _resolved(old) != _resolved(new):
             message = f"{name} runs with {option} {old}, but `start` in the context has {new}, so it would lose its data"
             raise CtlError("refused", printable(message), hint="correct `start` in the context")
     return process
+
+
+def _resolved(path: Path | None) -> Path | None:
+    return None if path is None else path.resolve()
 
 
 def _is_of_this_machine(host: str) -> bool:

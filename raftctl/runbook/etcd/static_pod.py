@@ -92,12 +92,17 @@ def own_manifest(path: Path) -> Manifest | None:
 
 
 def is_pod_of(manifest: Manifest, name: str, peer_url: str, client_url: str = "") -> bool:
-    """Return whether a manifest has the member's name and one of the member's URLs."""
+    """Return whether a manifest has the member's name and one of the member's URLs.
+
+    A manifest without peer URLs is matched by its name alone.
+    """
     options = manifest.options
-    # A manifest without peer URLs is matched by its name alone. One without client URLs matches no `client_url`.
-    peers = options.get("initial-advertise-peer-urls", peer_url)
-    clients = options.get("advertise-client-urls", "-")
-    return options.get("name") == name and (peer_url in peers.split(",") or client_url in clients.split(","))
+    if options.get("name") != name:
+        return False
+    peer_urls = options.get("initial-advertise-peer-urls", peer_url).split(",")
+    # The default is not "", because that would match an omitted `client_url`.
+    client_urls = options.get("advertise-client-urls", "-").split(",")
+    return peer_url in peer_urls or client_url in client_urls
 
 
 def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> StaticPod:
@@ -114,7 +119,7 @@ def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> St
 
 
 def directories_of(manifest: Manifest, data: str | None = None, wal: str | None = None) -> tuple[str, str | None]:
-    """Return the host's directories for a pod's data and, if the log is kept separately, for the pod's log.
+    """Return the host's directories for a pod's data and, if the log is kept separately, for the pod's write-ahead log.
 
     Args:
         data: The data directory that the operator has named, if any.
