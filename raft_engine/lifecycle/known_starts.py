@@ -43,8 +43,13 @@ class KnownStarts:
         )
 
     async def let_take_part(self, peer: PeerId, start: Boot) -> bool:
-        """Begin to refuse the directory from which this start of `peer` was copied. Return True if
-        that refusal is stored durably, or if `start` is not the peer's known start.
+        """Record that `peer`, which runs on a copy of its data directory, takes part with this start.
+
+        The original directory is then outdated, so this node must refuse it, even after its own restart.
+
+        Returns:
+            True if that refusal is stored durably. Also True if `start` is not the start of the peer that this
+            node knows, because no refusal is recorded in that case.
         """
         self.boots.takes_part(peer, start)
         await asyncio.wait([self._start_saving()])

@@ -67,33 +67,45 @@ def decoded(data: bytes) -> Call | ExactCall:
 
 
 def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
-    """Return the encoded call as the log gets it: checked, and with this node's time and program."""
+    """Return the encoded call as the log gets it: checked, and with this node's time and program.
+
+    The entry has the exact form where possible, even if the call has arrived in the plain form.
+    """
     state = codec.state
     call = decoded(data)
-    if isinstance(call, ExactCall) and call.name in (EXPECTATION, RESET.name):
-        if state.version < TRACKED:
-            raise NotYetSupported(f"{call.name.lstrip('-')} needs a later raft_engine on every member")
-        return _expectation(state, call) if call.name == EXPECTATION else entry_of(RESET.name, TimeReset(now_ms))
-    if isinstance(call, ExactCall) and not state.is_recorded:
-        raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
-    if isinstance(call, ExactCall) and state.keeps_plain_calls:
-        if getattr(state.commands.get(call.name), "recipes_since", 1) <= PLAIN_VERSION:
-            raise PlainOnly(KEEPS_PLAIN)
-        # This command exists only in the exact form. A plain result tells the client that the cluster
-        # keeps plain calls, which decides how its locks behave.
-        call = msgspec.structs.replace(call, wants_plain=True)
     if isinstance(call, Call):
-        what = plain_method(codec, call, members, is_command=True)
-        exact = _made_exact(codec, what, call, data, members) if state.is_recorded else None
+        method = plain_method(codec, call, members, is_command=True)
+        exact = _made_exact(codec, method, call, data, members) if state.is_recorded else None
         if exact is None:
-            _check_versions(state, what, members)
+            # The entry stays plain. Its arguments keep their bytes, and only its time is replaced.
+            _check_versions(state, method, members)
             _, _, encoded_arguments = _decode_raw(data)
             return msgspec.msgpack.encode((call.name, now_ms, encoded_arguments))
         call = exact
+    elif call.name in (EXPECTATION, RESET.name):
+        return _built_in_entry(state, call, now_ms)
+    elif not state.is_recorded:
+        raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
+    elif state.keeps_plain_calls:
+        has_plain_form = getattr(state.commands.get(call.name), "recipes_since", 1) <= PLAIN_VERSION
+        if has_plain_form:
+            raise PlainOnly(KEEPS_PLAIN)
+        # A plain result tells the client that the cluster keeps plain calls, which decides how its locks behave.
+        call = msgspec.structs.replace(call, wants_plain=True)
+
     check_fit(codec, call, members, is_command=True)
     _check_versions(state, state.commands[call.name], members)
     without = _not_everywhere(state, call.name, members)
     return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=without).encoded()
+
+
+def _built_in_entry(state: State, call: ExactCall, now_ms: int) -> bytes:
+    """Return the entry for `prepare_deploy` or for a reset of the time. Neither is a command of the class."""
+    if state.version < TRACKED:
+        raise NotYetSupported(f"{call.name.lstrip('-')} needs a later raft_engine on every member")
+    if call.name == EXPECTATION:
+        return _expectation(state, call)
+    return entry_of(RESET.name, TimeReset(now_ms))
 
 
 def _expectation(state: State, call: ExactCall) -> bytes:
@@ -120,12 +132,13 @@ def _not_everywhere(state: State, command: str, members: Collection[int]) -> lis
     programs = state.programs.in_force(members)
     if {program.id for program in programs.values()} <= {state.program.id}:
         return []
-    changes = [{*program.changes.get(command, ())} for program in programs.values()]
-    # No effect is lost if one version changes only attributes that all versions change, because the
-    # others then only add to its effect. Programs before version 5 say too little to rely on that.
-    only_adds = state.version >= TRACKED and set.intersection(*changes) in changes
+    changes_per_program = [{*program.changes.get(command, ())} for program in programs.values()]
+    # Suppose that in one version of the class, the command changes only attributes that it changes in all
+    # versions. The other versions then only add to that effect, and their additions may be set aside.
+    # Before version 5 of the recipes, programs omit the changes made by helper functions, so this cannot be known.
+    only_adds = state.version >= TRACKED and set.intersection(*changes_per_program) in changes_per_program
     if not only_adds:
-        for name in sorted(set.union(*changes)):
+        for name in sorted(set.union(*changes_per_program)):
             if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
                 raise NotYetSupported(
                     f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
@@ -242,7 +255,12 @@ def _refuse_misfit(own_problem: str, problems: dict[int, str]) -> None:
 
 
 def _check_versions(state: State, what: Method[..., Any], members: Collection[int]) -> None:
-    """Raise `NotYetSupported` if a member has reported a version that is too old for the command."""
+    """Raise `NotYetSupported` if a member has reported a version that is too old for the command.
+
+    Each member reports two versions. The version of the application's commands is stored under the member's
+    id, and is compared with `since`. The version of the recipes is stored under the negated id, and is compared
+    with `recipes_since`, unless the state itself (`CLUSTER`) has already reached that version.
+    """
     versions = state.versions
     if what.since == 1 and what.recipes_since <= versions.get(CLUSTER, 1):
         return

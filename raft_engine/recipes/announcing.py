@@ -99,22 +99,32 @@ def members_of(raft: ServiceRaft) -> Collection[int]:
 
 def due_entries(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[bytes]:
     """Return the entries that a node still has to write. More may become due once these are applied."""
-    reported = state.versions
+    version_reports = _reports_on_versions(state, node, members, has_snapshot=has_snapshot)
+    reports = [*_reports_on_calls(state, node, members), *version_reports]
+    entries = [entry_of(REPORT, report) for report in reports]
+    if not _lacks_program(state, node, members):
+        return entries
+    if not state.is_recorded and version_reports:
+        return entries  # the announcement would begin version 4, so it waits until these reports are applied
+    return [_announcement(state, node, members), *entries]
+
+
+def _reports_on_versions(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
+    """Return this node's due reports on the versions of the application's commands and of the recipes."""
+    versions = state.versions
+    recipes_key = -node  # `State.versions` lists the kinds of keys
     reports = []
     commands_version = max((command.since for command in state.commands.values()), default=1)
-    if reported.get(node, 1) != commands_version:
+    if versions.get(node, 1) != commands_version:
         reports.append(Report(node, commands_version))
-    has_other_release = reported.get(-node, 1) != RECIPES_VERSION
-    if has_other_release and CLUSTER not in reported and has_snapshot:  # the snapshot has version 2
+    is_report_outdated = versions.get(recipes_key, 1) != RECIPES_VERSION
+    if is_report_outdated and CLUSTER not in versions and has_snapshot:
+        # The snapshot has version 2, which sorts dicts ("The switch to version 3" in state.py).
         reports.append(Report(CLUSTER, SORTED))
     may_become_exact = not state.is_exact and state.all_know(EXACT, members)  # one more report begins version 3
-    if has_other_release or may_become_exact:
-        reports.append(Report(-node, RECIPES_VERSION, tuple(members)))
-    entries = [entry_of(REPORT, report) for report in (*_reports_on_calls(state, node, members), *reports)]
-    # The announcement that begins version 4 must wait until this node's reports are applied.
-    if _lacks_program(state, node, members) and (state.is_recorded or not reports):
-        return [_announcement(state, node, members), *entries]
-    return entries
+    if is_report_outdated or may_become_exact:
+        reports.append(Report(recipes_key, RECIPES_VERSION, tuple(members)))
+    return reports
 
 
 def _announcement(state: State, node: int, members: Collection[int]) -> bytes:
@@ -126,28 +136,33 @@ def _announcement(state: State, node: int, members: Collection[int]) -> bytes:
 
 
 def _may_use(version: int, state: State, members: Collection[int]) -> bool:
+    """Return whether the state has reached this version of the recipes, or all members know it."""
     return state.version >= version or state.all_know(version, members)
 
 
 def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
     """Return this node's due reports on the choice between plain and exact calls ("Plain calls" in state.py)."""
-    reported = state.versions
-    wish = RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
-    if not (state.keeps_plain_calls and node in members):
+    versions = state.versions
+    own_wish = RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
+    if not state.keeps_plain_calls or node not in members:
         return []
     if not state.is_recorded:
-        return [] if CALLS in reported else [Report(CALLS, PLAIN_VERSION)]
-    wishes = {wish if member == node else reported.get(CALLS + member) for member in members}
+        # An upgrade is under way. One member records that the cluster keeps plain calls.
+        return [] if CALLS in versions else [Report(CALLS, PLAIN_VERSION)]
+    wishes = {own_wish if member == node else versions.get(CALLS + member) for member in members}
     if wishes == {RECORDED}:
-        return [Report(CALLS, RECORDED)]
-    is_reported = reported.get(CALLS + node, PLAIN_VERSION) == wish
-    return [] if is_reported else [Report(CALLS + node, wish)]
+        return [Report(CALLS, RECORDED)]  # all members ask for exact calls, so the cluster switches to them
+    is_own_wish_reported = versions.get(CALLS + node, PLAIN_VERSION) == own_wish
+    return [] if is_own_wish_reported else [Report(CALLS + node, own_wish)]
 
 
 def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
     """Return whether this node can announce its program, and has not done so."""
-    if _may_use(TRACKED, state, members) and (state.version < TRACKED or state.programs.code.get(node, "") != state.code):
-        return True
+    if _may_use(TRACKED, state, members):
+        if state.version < TRACKED:
+            return True  # the announcement will begin version 5
+        if state.programs.code.get(node, "") != state.code:
+            return True  # version 5 also records the hash of the node's code
     return _may_use(RECORDED, state, members) and state.programs.of_members.get(node) != state.program.id
 
 
@@ -172,8 +187,8 @@ class Announcer:
         members = members_of(raft)
         if _reports_on_calls(state, raft.node_id, members):
             return True
-        may_be_exact = not state.is_exact and state.all_know(EXACT, members)
-        return may_be_exact or (raft.node_id in members and _lacks_program(state, raft.node_id, members))
+        may_become_exact = not state.is_exact and state.all_know(EXACT, members)
+        return may_become_exact or (raft.node_id in members and _lacks_program(state, raft.node_id, members))
 
     async def run(self, raft: ServiceRaft) -> None:
         """Write each entry when it is due, until the engine stops."""
@@ -186,9 +201,10 @@ class Announcer:
                     await self._report(raft)
                     has_reported = True
                 self._log_set_aside(raft)
-                spent_s = await self._keep_time(raft, takes_long=pause_s > PAUSE_S)
+                spent_s = await self._do_periodic_work(raft, takes_long=pause_s > PAUSE_S)
                 pause_s = max(PAUSE_S, BUSY_PAUSE * spent_s)
                 if not self._state.is_recorded and not self._is_due(raft):
+                    # Pause as usual, but wake up as soon as the other members' reports make an entry due.
                     await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
                     continue
             except WaitTimeout:
@@ -210,14 +226,17 @@ class Announcer:
         self._logged = aside
 
     async def _report(self, raft: ServiceRaft) -> None:
+        """Write this node's due reports, and the announcement of its program."""
+
         def due(_machine: object) -> list[bytes]:
             return due_entries(self._state, raft.node_id, members_of(raft), has_snapshot=raft.metrics().snapshot.index > 0)
 
         # Each round may make the next one due: the node's versions, the switch to version 3, its program.
         for _ in range(3):
             entries = await raft.read(InThread(due))
+            # If this version removes attributes, the other members are asked whether they object. Some may stay
+            # silent, but the version is not announced without the leader's answer.
             silent = await check_removal(self._state, raft)
-            # This version may lack attributes. It is announced only if the leader was among those who agreed.
             if silent and raft.current_leader in (None, *silent):
                 raise raft.no_leader("no leader has said which attributes its commands need")
             for data in entries:
@@ -225,11 +244,14 @@ class Announcer:
             if not (entries and self._is_due(raft)):
                 return
 
-    async def _keep_time(self, raft: ServiceRaft, *, takes_long: bool) -> float:
+    async def _do_periodic_work(self, raft: ServiceRaft, *, takes_long: bool) -> float:
         """Do the periodic work, and return the CPU time that the check of the leases took.
 
         The work is to drop old results, to record the ages of the leases if this node leads, and to take
         a snapshot if the state wants one.
+
+        Args:
+            takes_long: Whether the previous check was slow, so that this one should run in a thread.
         """
 
         def check(_machine: object) -> tuple[Any, float]:
@@ -295,6 +317,10 @@ class Announcer:
         self._log_set_aside(raft)
 
     def _has_heard_all(self, raft: ServiceRaft) -> bool:
+        """Return whether all members have announced their programs.
+
+        If some member has not reported version 4, it is enough that all have reported version 2 or later.
+        """
         state = self._state
         members = members_of(raft)
         if state.all_know(RECORDED, members):

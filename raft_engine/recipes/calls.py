@@ -160,6 +160,7 @@ class Method(Generic[P, R]):
         self.parameters = frozenset(parameter.name for parameter in parameters)
         is_simple = kinds == {inspect.Parameter.POSITIONAL_OR_KEYWORD}
         self._by_position = [parameter.name for parameter in parameters] if is_simple else []
+        """The names of the parameters in order, or none if only `Signature.bind` can match the arguments."""
         variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
         self.required = frozenset(
             parameter.name
@@ -312,17 +313,22 @@ class Method(Generic[P, R]):
         original = _loaded_object(module, path)
         if original is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
             return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))
+        kind = self._exception_class(name, original, has_module=bool(module))
+        if kind is not None:
+            with contextlib.suppress(Exception):  # some classes need more than a text, such as `ExceptionGroup`
+                return _error_of(kind, text)
+        return RuntimeError(text if name in text else f"{name}: {text}")
+
+    def _exception_class(self, name: str, original: object, *, has_module: bool) -> type[Exception] | None:
+        """Return `original` if it is an exception class, otherwise an exception class called `name`, or None."""
         namespaces = [inspect.unwrap(self.method).__globals__]
-        if not module:
+        if not has_module:
             namespaces += [vars(builtins), vars(errors), globals()]
         candidates = [original] + [namespace.get(name) for namespace in namespaces]
         for kind in candidates:
             if isinstance(kind, type) and issubclass(kind, Exception):
-                try:
-                    return _error_of(kind, text)
-                except Exception:  # noqa: BLE001 (a text is not enough, as for an ExceptionGroup)
-                    break
-        return RuntimeError(text if name in text else f"{name}: {text}")
+                return kind
+        return None
 
 
 def _loaded_object(module: str, path: str) -> Any:
@@ -350,12 +356,22 @@ def _error_of(kind: type[Exception], text: str) -> Exception:
         error = kind(text)
         if str(error) == (repr(text) if isinstance(error, KeyError) else text):
             return error
+    return _error_of_subclass(kind, text)
+
+
+def _error_of_subclass(kind: type[Exception], text: str) -> Exception:
+    """Return an exception with this text, whose class is a new subclass of `kind` with the same name and module.
+
+    Pickle cannot find that subclass by its name, so the exception is pickled as a call of `_error_of`.
+    """
     base_methods = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
     identity = {"__module__": kind.__module__, "__reduce__": lambda _self: (_error_of, (kind, text))}
     if kind.__module__.startswith("pydantic_core") and hasattr(kind, "from_exception_data"):
         # This class has no constructor. Programs of 0.4.0 catch its errors as `RuntimeError`.
-        both: Any = type(kind.__name__, (kind, RuntimeError), identity | {"__str__": lambda _self: text})
-        return cast("Exception", both.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}]))
+        with_runtime_error: Any = type(kind.__name__, (kind, RuntimeError), identity | {"__str__": lambda _self: text})
+        return cast(
+            "Exception", with_runtime_error.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}])
+        )
     subclass: type[Exception] = type(kind.__name__, (kind,), base_methods | identity)
     return subclass(text)
 

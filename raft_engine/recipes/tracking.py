@@ -72,6 +72,7 @@ class Tracker:
         self._filled: set[str] = set()
         """The undeclared and local collections that a command has made larger."""
         self._has_run = False
+        """Whether any command has begun on this object."""
         self._warned: set[str] = set()
         self._aside: Collection[str] = ()
         """The attributes that are set aside for the current command (see `command`)."""
@@ -81,20 +82,26 @@ class Tracker:
         """The unused attributes that the current command has read, directly or through `vars(self)`,
         each with its encoded value at that moment. A comparison afterwards shows whether it changed.
         """
+
+        # Before any command has run, only the annotations and the bytecode show which attributes are state.
         uses = used_by_commands(machine.__class__)
-        undeclared = {*filter(self.may_be_state, {*dir(machine), *uses.own, *uses.own_read})}
+        all_names = {*dir(machine), *uses.own, *uses.own_read}
+        undeclared = {name for name in all_names if self.may_be_state(name)}
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
-        self.used = {*declared, *(undeclared & uses.own), *(self._mutable & uses.own_read)}
+        """The undeclared attributes whose first value is not a scalar, and so may be changed in place."""
+        self._assigned = undeclared & uses.own
+        """The undeclared attributes that commands assign."""
+        mutable_and_read = self._mutable & uses.own_read
+        self.used = {*declared, *self._assigned, *mutable_and_read}
         self._named = frozenset(self.used)
         """The attributes that the annotations or the bytecode show to be state. Only a problem with one
         of these keeps the node from starting, because 0.4.0 started despite problems with the others.
         """
-        self._assigned = undeclared & uses.own
-        """The undeclared attributes that commands assign."""
         self._unfilled = {*self._mutable, *machine.raft_local}
         """The candidates for `_filled`, whose sizes are compared before and after each command."""
         self._not_of_commands = self._vars.keys() - undeclared
         """The attributes that the engine or the process assigns, perhaps while a command runs."""
+
         for name in (*declared, *sorted(undeclared & self.used), *sorted(undeclared - self.used)):
             self._record_first(name)
         if watched := self._mutable - self.used:
@@ -103,10 +110,12 @@ class Tracker:
     def may_be_state(self, name: str) -> bool:
         """Return whether this name is undeclared, and commands may keep data under it."""
         machine = self._machine
-        is_other = name in self._declared or name.startswith("__") or not attributes.may_be_state(type(machine), name)
-        return not (is_other or name == "_abc_impl" or self._value(name) is machine.raft_versions)
+        if name in self._declared or name.startswith("__") or not attributes.may_be_state(type(machine), name):
+            return False
+        return name != "_abc_impl" and self._value(name) is not machine.raft_versions
 
     def _record_first(self, name: str) -> None:
+        """Record the first value of an attribute in `first`, or in `unstorable` if it cannot be encoded."""
         value = self._value(name)
         if issubclass(type(value), defaultdict) and isinstance(value.default_factory, FunctionType):
             self.names.add_function(name, value.default_factory)
@@ -117,13 +126,22 @@ class Tracker:
         elif name in self._declared:
             raise TypeError(f"{type(self._machine).__name__}.{name}: {first}; {attributes.LOCAL_HINT}")
         else:
-            self.unstorable[name] = first
-            if (copy := copy_of(value)) is not None:
-                self._first_copies[name] = copy
-            if name in self._named:
-                if isinstance(first, CannotKeep) and changes_with_use(first.value):
-                    raise self._cannot_keep(name, first)
-                self._warn(name, f"cannot be stored in snapshots: {first}")
+            self._record_unstorable(name, value, first)
+
+    def _record_unstorable(self, name: str, value: Any, error: Exception) -> None:
+        """Record an undeclared attribute whose first value cannot be stored, with a copy for later comparisons.
+
+        Raises:
+            CannotKeep: Commands are known to use the attribute, and its value changes with use.
+        """
+        self.unstorable[name] = error
+        if (copy := copy_of(value)) is not None:
+            self._first_copies[name] = copy
+        if name not in self._named:
+            return
+        if isinstance(error, CannotKeep) and changes_with_use(error.value):
+            raise self._cannot_keep(name, error)
+        self._warn(name, f"cannot be stored in snapshots: {error}")
 
     def _value(self, name: str) -> Any:
         """Return the value of an attribute, without counting that as a use."""
@@ -144,7 +162,12 @@ class Tracker:
                 raise
             return error
 
+    def _encoded_for_snapshot(self, name: str) -> list[bytes] | Exception:
+        """Return the same as `_encoded`, except that an attribute in `unstorable` keeps its error, whatever it holds."""
+        return self.unstorable.get(name) or self._encoded(name)
+
     def first_value(self, name: str) -> Any:
+        """Return a new copy of the first value of an attribute, or `ABSENT` if none is recorded."""
         if name in self._first_copies:
             return copy_of(self._first_copies[name])
         return next(Reader(self.names).read(self.first.get(name, ())), ABSENT)
@@ -183,7 +206,7 @@ class Tracker:
         changed = {}
         self._left_out = set()
         for name in sorted(self.used.difference(self._declared)):
-            now = self.unstorable.get(name) or self._encoded(name)
+            now = self._encoded_for_snapshot(name)
             if isinstance(now, Exception):
                 if self._holds_data(name):
                     raise self._cannot_keep(name, now)
@@ -237,21 +260,27 @@ class Tracker:
             logger.warning("%s; %s", text, attributes.LOCAL_HINT)
 
     def completed(self, values: dict[str, Any]) -> dict[str, Any]:
-        """Add first values to those of a snapshot, for the attributes that it lacks."""
+        """Return the `values` of a snapshot, together with first values that reset the used attributes that it lacks."""
         missing = [name for name in self.used - values.keys() if not self._lacks_first_value(name)]
         return values | {
             name: self.first_value(name) for name in missing if name in self._declared or self._has_changed(name)
         }
 
     def _has_changed(self, name: str) -> bool:
-        now = self.unstorable.get(name) or self._encoded(name)
-        return now != self.first.get(name) if isinstance(now, list) else self._holds_data(name)
+        """Return whether an attribute differs from its first value, or may do so if it cannot be encoded."""
+        now = self._encoded_for_snapshot(name)
+        if isinstance(now, list):
+            return now != self.first.get(name)
+        return self._holds_data(name)
 
     # -- commands ----------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def command(self, aside: Collection[str]) -> Iterator[None]:
-        """Observe one command.
+        """Observe one command, and afterwards add the attributes that it has changed to `used`.
+
+        `note_assignment` and `note_read` see most uses while the command runs. The other changes are found
+        by comparing the object before and after the command.
 
         Args:
             aside: The attributes that some member lacks. The command sees their first values, and
@@ -262,21 +291,26 @@ class Tracker:
         self._aside = aside
         for name in self.used.intersection(aside):
             self._use(name)
-        before = {name: self._vars.get(name) for name in self._vars.keys() - self._not_of_commands}
-        sizes = {name: self._size(name) for name in self._unfilled}
+        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._not_of_commands}
+        sizes_before = {name: self._size(name) for name in self._unfilled}
         try:
             yield
         finally:
-            for name, size in sizes.items():
+            # Note the collections that have grown, which `doubt` and `_holds_data` ask about.
+            for name, size in sizes_before.items():
                 if self._size(name) > size:
                     self._filled.add(name)
                     self._unfilled.remove(name)
 
-            # Find the changes that `__setattr__` has not seen: through `vars(self)`, or in place.
+            # Find the assignments through `vars(self)`, which `__setattr__` has not seen.
             unused = self._vars.keys() - self._not_of_commands - self.used
-            changed = {name for name in unused if self._vars.get(name) is not before.get(name, ABSENT)}
+            changed = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
             changed -= self._not_of_commands  # again, as another thread may just have assigned an attribute
+
+            # Find the values that the command has read and then changed in place.
             changed |= {name for name, old in self._exposed.items() if isinstance(old, list) and old != self._encoded(name)}
+
+            # The changed attributes become state. Each was unused so far, so its first value counts as its real value.
             for name in filter(self.may_be_state, changed - self.used):
                 self.used.add(name)
                 if name in aside:
@@ -310,7 +344,11 @@ class Tracker:
             self._use(name)
 
     def note_read(self, name: str) -> None:
-        """Note that a command is about to read an attribute."""
+        """Note that a command is about to read an attribute, and so may change its value in place.
+
+        An unused mutable value is encoded for a comparison after the command. It counts as used at once if it
+        is set aside, or cannot be compared. A read of `__dict__` exposes all such values to the comparison.
+        """
         if name == "__dict__":
             self._exposed |= {other: self._encoded(other) for other in self._mutable - self.used - self._exposed.keys()}
         elif name in self._mutable and name not in self.used:

@@ -193,20 +193,20 @@ class _Exploration(Generic[S, V]):
 
     def failed_calls(self) -> None:
         """Fail each disk call once, to each extent. Then kill the process or cut the power."""
-        call_names: dict[int, str] = {}  # by number, as far as earlier passes have reached them
+        call_names: dict[int, str] = {}  # the disk calls that earlier passes have reached, by their numbers
         for extent in Extent:
-            for fatal in count(1):
-                if fatal in call_names and not extent.applies_to(call_names[fatal]):
+            for failing_call in count(1):
+                if failing_call in call_names and not extent.applies_to(call_names[failing_call]):
                     continue
-                error = _ERRORS[fatal % 2]
-                files = FailingFiles(self._recording.start.copy(), fatal, error, extent, _dice("first"))
+                error = _ERRORS[failing_call % 2]
+                files = FailingFiles(self._recording.start.copy(), failing_call, error, extent, _dice("first"))
                 completed = self._run_to_failure(files)
                 if files.failed is None:
-                    break  # the script makes fewer than `fatal` calls
+                    break  # the script makes fewer than `failing_call` calls
                 name, path = files.failed
-                call_names[fatal] = name
+                call_names[failing_call] = name
                 where = (
-                    f"call {fatal} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
+                    f"call {failing_call} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
                     f"in {self._call_name(completed)}"
                 )
                 self._judge_failure(files.disk, completed, where)
@@ -396,20 +396,21 @@ class _Exploration(Generic[S, V]):
         self._subject.close(store)
         for done in range(step_count + 1):
             is_finished = done == step_count
-            if done:
+            if done == 0 and not is_finished:
+                continue  # a power loss before the first step of the start is checked elsewhere
+            if done > 0:
                 replica.repeat(journal[done - 1])
-            elif not is_finished:
-                continue  # nothing was done yet: this moment was checked already
             expected = [shown] if is_finished else legal
-            always = 2 if is_finished else 0  # the first two losses are "nothing lost" and "all lost"
-            for loss in losses(replica, partial(self._sample_cut, kind, always)):
+            # After the last step, the first two losses are always tried: "nothing lost" and "all lost".
+            required_count = 2 if is_finished else 0
+            for loss in losses(replica, partial(self._sample_cut, kind, required_count)):
                 self._check_after_loss(loss, expected, f"{where}; recovery cut after step {done}, {loss.what}")
                 self._count(kind)
 
     def _fail_recoveries(self, state: SimDisk, legal: list[V], where: str) -> None:
         """Let each disk call of a start fail in turn. The next start must show a legal content, and keep it."""
-        for fatal in count(1):
-            files = FailingFiles(state.copy(), fatal, _ERRORS[fatal % 2], Extent.NOT_DONE, _dice("again"))
+        for failing_call in count(1):
+            files = FailingFiles(state.copy(), failing_call, _ERRORS[failing_call % 2], Extent.NOT_DONE, _dice("again"))
             try:
                 self._subject.close(self._subject.open(files))
             except RaftError:
@@ -494,9 +495,9 @@ class _Exploration(Generic[S, V]):
         self._occasions[kind] += 1
         return (self._occasions[kind] + len(self._script.name)) % every == 0
 
-    def _sample_cut(self, kind: str, always: int, number: int) -> bool:
-        """Return whether to try the loss with this number: the first `always` losses, and a sample of the rest."""
-        return number < always or self._sample(kind, self._effort.cuts_every)
+    def _sample_cut(self, kind: str, required_count: int, number: int) -> bool:
+        """Return whether to try the loss with this number: the first `required_count`, and a sample of the rest."""
+        return number < required_count or self._sample(kind, self._effort.cuts_every)
 
     def _count(self, kind: str) -> None:
         self.report.points[kind] += 1

@@ -59,12 +59,17 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
     def inner(of: Any) -> Any:
         return draw(of, chance, examples, depth - 1)
 
+    def draw_field(name: str, of: Any) -> Any:
+        return chance.choice(examples[name]) if name in examples else inner(of)
+
     annotation = bare(annotation)
     cls: Any = get_origin(annotation) or annotation
     arguments = get_args(annotation)
     count = chance.randrange(4) if depth > 0 else 0
-    if cls in _SAMPLES or cls is Literal:
-        return chance.choice(_SAMPLES.get(cls, arguments))
+    if cls in _SAMPLES:
+        return chance.choice(_SAMPLES[cls])
+    if cls is Literal:
+        return chance.choice(arguments)
     if cls in (Union, UnionType):
         return None if depth <= 0 and NoneType in arguments else inner(chance.choice(arguments))
     if not isinstance(cls, type) or depth < -10:
@@ -73,7 +78,7 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
         return chance.choice([*cls])
     if cls in MAPPINGS or cls in SEQUENCES or is_abstract_collection(cls):
         return _collection(cls, arguments, count, inner)
-    return _instance(cls, chance, lambda name, of: chance.choice(examples[name]) if name in examples else inner(of))
+    return _instance(cls, chance, draw_field)
 
 
 def _collection(cls: Any, arguments: tuple[Any, ...], count: int, draw_part: Callable[[Any], Any]) -> Any:
@@ -90,26 +95,33 @@ def _collection(cls: Any, arguments: tuple[Any, ...], count: int, draw_part: Cal
     return cls(items) if cls in SEQUENCES else items
 
 
-def _instance(cls: Any, chance: random.Random, draw_field: Any) -> Any:
+def _instance(cls: Any, chance: random.Random, draw_field: Callable[[str, Any], Any]) -> Any:
     """Return an instance of `cls`, or of one of its known subclasses. `draw_field` gets the name and the
-    annotation of each argument. An argument with a default is passed half the time.
+    annotation of each argument.
     """
     if is_typeddict(cls):
         return {name: draw_field(name, annotation) for name, annotation in hints_of(cls).items()}
     if kind_of(cls) is None or cls.__module__ == "builtins":
         raise CannotDraw
-    cls = chance.choice([cls, *(other for other in mentioned_by(cls) if cls in other.__mro__)])
+    subclasses = [other for other in mentioned_by(cls) if cls in other.__mro__]
+    chosen: Any = chance.choice([cls, *subclasses])
+    return chosen(**_constructor_arguments(chosen, chance, draw_field))
+
+
+def _constructor_arguments(cls: Any, chance: random.Random, draw_field: Callable[[str, Any], Any]) -> dict[str, Any]:
+    """Draw the keyword arguments for a call of `cls`. An argument with a default is passed half the time."""
     try:
         parameters = inspect.signature(cls).parameters.values()
     except ValueError:
         raise CannotDraw from None
     hints = hints_of(cls.__init__) | hints_of(cls)
     wanted = [one for one in parameters if one.default is one.empty or chance.random() < 0.5]
-    if any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in wanted) and not hints:
+    is_variadic = any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in wanted)
+    if is_variadic and not hints:  # nothing says what `*args` or `**kwargs` must hold
         raise CannotDraw
     named = [one for one in wanted if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)]
     fields = {}
     for one in named:
         declared = Any if one.annotation is one.empty else one.annotation
         fields[one.name] = draw_field(one.name, hints.get(one.name, declared))
-    return cls(**fields)
+    return fields

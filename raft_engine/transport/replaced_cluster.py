@@ -71,6 +71,6 @@ class Succession:
             self.superseded(reply.superseded_by, f"{why}, as node {peer.node_id} reports")
 
     def accepted(self, other: PeerHello | Welcome) -> None:
-        """Exchange the known replaced clusters with a member of this cluster that has connected."""
+        """Learn the replaced clusters that another member of this cluster has named in its handshake."""
         if other.cluster_id and other.replaces:
             self.learned(other.cluster_id, other.replaces)

@@ -435,12 +435,12 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     def fitness(self) -> int:
         """How well the node could lead, in the order of the engine's `Fitness`: a lower number is better."""
         if self.has_alarm("disk_stalled"):
-            return 5
+            return 5  # STALLED
         if self.out_of_service:
-            return 3
+            return 3  # HALTED
         if self.is_damaged:
-            return 2
-        return 0 if self.runtime_config.enable_elect else 1
+            return 2  # DAMAGED
+        return 0 if self.runtime_config.enable_elect else 1  # FIT or DRAINED
 
     @property
     def engine_run(self) -> EngineRun:

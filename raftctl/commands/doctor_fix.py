@@ -11,7 +11,7 @@ Source: docs/rejoin.md.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -88,7 +88,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     """
     fixes: list[Fix] = []
     polls_twice = session.flags.dry_run
-    settling: Deadline | None = None  # how long to wait for problems that may pass by themselves
+    settling: Deadline | None = None  # the time left to wait for problems; None until a fix or a restart is seen
     first_report: Report | None = None
     while True:
         session.deadline.restart()
@@ -96,12 +96,12 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         report = examine(facts)
         if first_report is None:
             first_report = report
-        stopped: list[str] = []
-        due = _due(session, facts.now, report, fixes, stopped)  # lazy: fills `stopped` while it is consumed
+        due, stopped = _due(session, facts.now, report, fixes)
         if session.flags.dry_run:
             fixes += due
             break
-        if (fix := next(due, None)) is not None:
+        if due:
+            fix = due[0]
             fixes.append(fix)
             _carry_out(session, fix)
             polls_twice = True
@@ -110,12 +110,12 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         if not polls_twice:  # the quick first diagnosis has found nothing to fix, so make the full one
             polls_twice = True
             continue
-        # Nothing is left to fix. Wait only for problems that may pass by themselves.
-        if _is_changing(facts) and exit_code(facts, report):
-            settling = settling or Deadline(_SETTLE_S)
-        elif not _may_be_after_effect(report, first_report, fixes):
-            break
-        if settling is None or not settling.again():
+        # Nothing is left to fix. Wait only for problems that a restart or a fix may have caused, as these pass.
+        may_be_restart = _is_changing(facts) and bool(exit_code(facts, report))
+        if may_be_restart and settling is None:
+            settling = Deadline(_SETTLE_S)
+        may_pass = may_be_restart or _may_be_after_effect(report, first_report, fixes)
+        if not may_pass or settling is None or not settling.again():
             break
     return Healing(facts, report, fixes, list(dict.fromkeys(stopped)))
 
@@ -140,27 +140,41 @@ def _is_changing(facts: DoctorInput) -> bool:
     return leaders_before != leaders_now or bool(facts.broken_links)
 
 
-def _due(session: Session, observed: Observation, report: Report, done: list[Fix], stopped: list[str]) -> Iterator[Fix]:
-    """Yield the fixes that may run now, the worst finding first. Add to `stopped` why the other fixes may not run."""
+def _due(session: Session, observed: Observation, report: Report, done: list[Fix]) -> tuple[list[Fix], list[str]]:
+    """Return the fixes that may run now, the worst finding first, and the reasons why other fixes may not run.
+
+    Only a dry run gets more than one fix, because a real run diagnoses the cluster again after each fix.
+    """
+    candidates, stopped = _untried_commands(report, done)
+    if candidates and (observed.leader is None or not observed.quorum.reached):
+        stopped.append("the cluster has no quorum, and restoring it is never automatic")
+    if stopped:
+        return [], stopped
+    due = []
+    for command, one in candidates.items():
+        if why := _why_no_rebuild(session, observed, command):
+            stopped.append(why)
+            continue
+        due.append(Fix(rule=one.rule, node=one.node, evidence=one.evidence, command=command))
+        if not session.flags.dry_run:
+            break
+    return due, stopped
+
+
+def _untried_commands(report: Report, done: list[Fix]) -> tuple[dict[Command, Diagnosis], list[str]]:
+    """Return the automatic commands that were not tried, each with its finding, and why any finding was given up."""
     candidates: dict[Command, Diagnosis] = {}
+    given_up: list[str] = []
     tried = {fix.command for fix in done}
     for one in report.found:
         automatic = [command for command in one.advice.commands if command.is_automatic]
         if why := _why_given_up(one, automatic, done):
-            stopped.append(why)
+            given_up.append(why)
             continue
         for command in automatic:
             if command not in tried:
                 candidates.setdefault(command, one)
-    if candidates and (observed.leader is None or not observed.quorum.reached):
-        stopped.append("the cluster has no quorum, and restoring it is never automatic")
-    if stopped:
-        return
-    for command, one in candidates.items():
-        if why := _why_no_rebuild(session, observed, command):
-            stopped.append(why)
-        else:
-            yield Fix(rule=one.rule, node=one.node, evidence=one.evidence, command=command)
+    return candidates, given_up
 
 
 def _why_given_up(finding: Diagnosis, automatic: list[Command], done: list[Fix]) -> str:

@@ -26,7 +26,9 @@ def renewing(stem: str, folder: Path) -> Command:
 def folder_beside(authority: Path | None) -> Path | None:
     """Return the directory of the CA's certificate, unless it is only a client's or a node's copy.
 
-    The CA's key may be kept elsewhere, so a tokens file is enough if no node's settings are next to it.
+    `authority` is the path of that certificate. The cluster's own directory is recognised by the CA's key. The
+    operator may keep the key elsewhere, so the directory is also recognised by its tokens file. But a node's
+    directory has a tokens file too, so a directory with a node.toml and without the key does not count.
     """
     if authority is None:
         return None
@@ -39,7 +41,7 @@ def folder_beside(authority: Path | None) -> Path | None:
 
 
 def folder_of(authority: Path | None) -> Path:
-    """Return the certificate directory that holds the CA's certificate, otherwise the default directory."""
+    """Return the same as `folder_beside`, but with the default directory in place of None."""
     return folder_beside(authority) or Path(FOLDER)
 
 

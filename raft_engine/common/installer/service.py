@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -49,19 +50,30 @@ def try_to_start() -> bool:
 def last_error(since: float, ignored_invocation: str = "") -> str:
     """Return the last error that the node itself has logged since a time, or "" if none can be found.
 
-    Python's tracebacks have no priority. So for a node that has ended without an error, its last line counts.
+    Python's tracebacks are not marked as errors in the journal. So if the node has stopped and no message is
+    marked as an error, its last message is returned.
     """
     errors: list[str] = []
     others: list[str] = []
     with suppress(OSError, ValueError):
-        run("journalctl", "--sync", check=False)
-        options = ["--quiet", "--all", "--output=json", f"--lines={_LOG_LINES}", f"--since=@{since:.6f}"]
-        for line in run("journalctl", *options, f"_SYSTEMD_UNIT={SERVICE_UNIT}", check=False).splitlines():
-            entry = json.loads(line)
-            if entry.get("_SYSTEMD_INVOCATION_ID") != ignored_invocation and isinstance(entry.get("MESSAGE"), str):
-                is_error = int(entry.get("PRIORITY", _ERROR_PRIORITY + 1)) <= _ERROR_PRIORITY
-                messages = errors if is_error else others
-                messages.append(entry["MESSAGE"])
+        for message, is_error in _logged_messages(since, ignored_invocation):
+            if is_error:
+                errors.append(message)
+            else:
+                others.append(message)
     if errors:
         return errors[-1].removeprefix("raft-engine: error: ")
-    return others[-1] if others and not observe_service().is_running else ""
+    if others and not observe_service().is_running:
+        return others[-1]
+    return ""
+
+
+def _logged_messages(since: float, ignored_invocation: str) -> Iterator[tuple[str, bool]]:
+    """Yield the node's latest messages in the journal, oldest first, each with whether it is marked as an error."""
+    run("journalctl", "--sync", check=False)
+    options = ["--quiet", "--all", "--output=json", f"--lines={_LOG_LINES}", f"--since=@{since:.6f}"]
+    for line in run("journalctl", *options, f"_SYSTEMD_UNIT={SERVICE_UNIT}", check=False).splitlines():
+        entry = json.loads(line)
+        if entry.get("_SYSTEMD_INVOCATION_ID") != ignored_invocation and isinstance(entry.get("MESSAGE"), str):
+            priority = int(entry.get("PRIORITY", _ERROR_PRIORITY + 1))  # a lower number is more severe
+            yield entry["MESSAGE"], priority <= _ERROR_PRIORITY

@@ -2,6 +2,15 @@
 
 Decoding imports nothing, and finds only what `Names` offers. A name omits the module where
 possible, because the module is `__main__` in some processes, and because a class may move.
+
+*Version 3* is that version of the recipes' snapshots (`announcing.RECIPES_VERSION`). Its names must
+stay readable, so `Names` can also follow its rules. They differ from the present rules as follows:
+
+- The engine's base classes count like the application's: all their modules and methods are searched.
+- Some classes of the engine have no prefix.
+- The classes of a module claim their names in the module's order, whether or not they are imported.
+- The annotations of an ordinary class's `__init__` are not followed.
+- Patterns and URLs get no name, even in a Pydantic model.
 """
 
 from __future__ import annotations
@@ -10,12 +19,12 @@ import dataclasses
 import inspect
 import sys
 from types import CodeType, FunctionType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raft_engine.recipes.values.annotations import classes_in, hints_of, mentioned_by, model_fields
 from raft_engine.recipes.values.kinds import BUILT_IN, KINDS, PATTERN, URL, is_record, kind_of
 
-_ENGINES_IN_VERSION_3: Final = frozenset(
+_UNPREFIXED_IN_VERSION_3: Final = frozenset(
     {"Call", "Claim", "Claimed", "Client", "Command", "Entry", "Failure", "LockState", "LogId", "Method", "Query"}
     | {"Reply", "Report", "Turn", "Waiter", "Watch"}
 )
@@ -24,8 +33,30 @@ same name.
 """
 
 
-def _is_engines(definition: Any) -> bool:
+def _belongs_to_engine(definition: Any) -> bool:
     return str(definition.__module__).startswith("raft_engine.")
+
+
+class _Method(NamedTuple):
+    """A function in the body of a class, by the name that it has there."""
+
+    name: str
+    function: FunctionType
+    is_command_or_query: bool
+
+
+def _methods_among(members: list[tuple[str, Any]]) -> list[_Method]:
+    """Return the ordinary methods, commands and queries among the members of a class."""
+    methods = []
+    for name, member in members:
+        function = getattr(member, "method", member)  # a command or query is an object that wraps its function
+        if isinstance(function, FunctionType):
+            methods.append(_Method(name, function, is_command_or_query=function is not member))
+    return methods
+
+
+def _long_name(cls: type) -> str:
+    return f"{cls.__module__}:{cls.__qualname__}"
 
 
 class Names:
@@ -44,8 +75,7 @@ class Names:
         """Collect the names for the replicated class `owner`.
 
         Args:
-            is_version_3: Use the names of version 3, in which some classes of the engine have no
-                prefix.
+            is_version_3: Follow the rules of version 3, which the module's docstring lists.
         """
         self._is_version_3 = is_version_3
         self._by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}
@@ -56,28 +86,40 @@ class Names:
         self.aliases: dict[str, type] = {}
         bases = [base for base in owner.__mro__ if base is not object]
         members = [(name, member) for base in bases for name, member in vars(base).items()]
-        methods = [(name, getattr(member, "method", member)) for name, member in members]
-        self.modules = [*dict.fromkeys(base.__module__ for base in bases if is_version_3 or not _is_engines(base))]
+        methods = _methods_among(members)
+        searched_bases = bases if is_version_3 else [base for base in bases if not _belongs_to_engine(base)]
+        self.modules = [*dict.fromkeys(base.__module__ for base in searched_bases)]
         # The first class or function to claim a name keeps it. So the order of these steps must not change.
         self._add_annotations(owner)
-        for (_, method), (_, member) in zip(methods, members, strict=True):
-            is_command_or_query = method is not member
-            if isinstance(method, FunctionType) and (is_version_3 or is_command_or_query or not _is_engines(method)):
-                self._add_annotations(method)
+        for method in methods:
+            if self._follows_annotations_of(method):
+                self._add_annotations(method.function)
         for module in self.modules:
             self._add_module(module, members)
-        for name, method in methods:
-            if isinstance(method, FunctionType):
-                self.add_function(name, inspect.unwrap(method))
+        for method in methods:
+            self.add_function(method.name, inspect.unwrap(method.function))
+
+    def _follows_annotations_of(self, method: _Method) -> bool:
+        """Return whether the classes in a method's annotations get names. The engine's ordinary methods are skipped."""
+        if self._is_version_3:
+            return True
+        return method.is_command_or_query or not _belongs_to_engine(method.function)
 
     def _add_module(self, module: str, members: list[tuple[str, Any]]) -> None:
+        """Add the classes and functions among a module's globals and among the `members` of the replicated class."""
+
+        def is_imported_class(item: tuple[str, Any]) -> bool:
+            _, value = item
+            return isinstance(value, type) and value.__module__ != module
+
         items = [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]
-        if not self._is_version_3:  # a class of this module takes precedence over a subclass of an imported class
-            items.sort(key=lambda item: isinstance(item[1], type) and item[1].__module__ != module)
+        if not self._is_version_3:
+            # Imported classes come last, so that they cannot take a name from one of the module's own classes.
+            items.sort(key=is_imported_class)
         for name, value in items:
             if isinstance(value, type):
                 self._add_class(value)
-                if name != value.__name__ and self.given_name(value) and not _is_engines(value):
+                if name != value.__name__ and self.given_name(value) and not _belongs_to_engine(value):
                     self.aliases[name] = value
             elif isinstance(value, FunctionType) and value.__module__ == module:
                 self.add_function(name, value)
@@ -87,30 +129,53 @@ class Names:
             for cls in classes_in(annotation):
                 self._add_class(cls, with_constructors=not self._is_version_3)
 
-    def _add_class(self, cls: type, *, with_constructors: bool = False, in_model: bool = False) -> None:
+    def _add_class(self, cls: type, *, with_constructors: bool = False, is_held_by_model: bool = False) -> None:
         """Give a name to a class, and to the classes that its instances may hold.
 
         Args:
             with_constructors: Whether to follow the annotations of an ordinary class's `__init__` too.
-            in_model: Whether a Pydantic model holds the class. Only then do patterns and URLs get a name.
+            is_held_by_model: Whether a Pydantic model holds the class. Only then do patterns and URLs get a name.
         """
-        is_for_models = kind_of(cls) in (PATTERN, URL)
-        if cls in self._seen or kind_of(cls) is None or (is_for_models and not in_model):
+        is_pattern_or_url = kind_of(cls) in (PATTERN, URL)
+        if cls in self._seen or kind_of(cls) is None:
+            return
+        if is_pattern_or_url and not is_held_by_model:
             return
         self._seen.add(cls)
-        name = cls.__name__
-        long = f"{cls.__module__}:{cls.__qualname__}"
-        if _is_engines(cls) and not (self._is_version_3 and name in _ENGINES_IN_VERSION_3):
-            name = f"raft.{name}"
-        self._add(long if is_for_models or name in self._by_name else name, cls, cls)
-        self._long.setdefault(long, cls)
+
+        short_name = self._short_name(cls)
+        long_name = _long_name(cls)
+        if is_pattern_or_url or short_name in self._by_name:
+            self._add(long_name, cls, cls)
+        else:
+            self._add(short_name, cls, cls)
+        self._long.setdefault(long_name, cls)
+        self._add_default_factories(cls, short_name)
+
+        is_model = self._counts_as_model(cls)
+        for held in mentioned_by(cls, with_constructor=with_constructors):
+            self._add_class(held, with_constructors=with_constructors, is_held_by_model=is_model)
+
+    def _short_name(self, cls: type) -> str:
+        """Return the name of a class without its module. Another class may already have that name."""
+        if not _belongs_to_engine(cls):
+            return cls.__name__
+        if self._is_version_3 and cls.__name__ in _UNPREFIXED_IN_VERSION_3:
+            return cls.__name__
+        return f"raft.{cls.__name__}"
+
+    def _add_default_factories(self, cls: type, short_name: str) -> None:
+        """Add the functions that make the defaults of a dataclass's fields. Other classes have none to add."""
         if dataclasses.is_dataclass(cls):
             for field in dataclasses.fields(cls):
                 if isinstance(field.default_factory, FunctionType):
-                    self.add_function(f"{name}.{field.name}", field.default_factory)
-        is_model = not self._is_version_3 and (bool(model_fields(cls)) or cls.__module__.startswith("pydantic."))
-        for other in mentioned_by(cls, with_constructor=with_constructors):
-            self._add_class(other, with_constructors=with_constructors, in_model=is_model)
+                    self.add_function(f"{short_name}.{field.name}", field.default_factory)
+
+    def _counts_as_model(self, cls: type) -> bool:
+        """Return whether a class is a Pydantic model, or one of Pydantic's own classes."""
+        if self._is_version_3:
+            return False
+        return bool(model_fields(cls)) or cls.__module__.startswith("pydantic.")
 
     def classes(self) -> dict[str, type]:
         """Return the classes that have a name here, without the built-in ones."""
@@ -137,6 +202,7 @@ class Names:
     def name_of(self, found: Any) -> str | None:
         """Return the name of a class or function, or None if `find` could not resolve that name."""
         if isinstance(found, FunctionType):
+            # Functions with the same code may have captured different values, and `find` returns only one of them.
             name = self._names.get(found.__code__)
             return name if name is not None and self._by_name[name].__closure__ == found.__closure__ else None
         name = self._names.get(found) or f"{found.__module__}:{found.__qualname__}"

@@ -25,10 +25,13 @@ Digests = Mapping[int, DigestReply | CtlError]
 
 
 def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_holder: LockHolder | None) -> list[Finding]:
-    """Return the rules for rebuilding the member `target`. `digests` are the hashes of the other members."""
+    """Return the rules for rebuilding the member `target`. `digests` are the hashes of the other members.
+
+    None of these rules fails because of an alarm. Whether the other members are corrupt is decided by their hashes.
+    A full database must not prevent the rebuild either, as it cannot be compacted until the corruption is repaired.
+    """
     others = [status for status in observed.of_members if status.node_id != target]
     behind = [status.node_id for status in others if observed.leader and observed.why_behind(status.node_id, LAG_MAX)]
-    # No alarm refuses: the hashes decide on corruption, and a full database cannot be compacted until that is fixed.
     caught_up = f"the other members are at most {LAG_MAX} entries behind"
     return [
         has_leader(observed),
@@ -65,13 +68,15 @@ def addition_rules(observed: Observation, target: int) -> list[Finding]:
 def _can_add(observed: Observation, target: int) -> Finding:
     """Return the rule that no absent voter prevents an addition. Any other member may lead by then, so all versions count."""
     down = [node for node in observed.membership.voters if node != target and not observed.is_up(node)]
-    strict = [one.version for one in observed.of_members if one.node_id != target and not adds_while_voter_is_down(one)]
+    strict_versions = [
+        one.version for one in observed.of_members if one.node_id != target and not adds_while_voter_is_down(one)
+    ]
     wanted = "every other voter is up, or etcd is at least 3.5.30 or 3.6.11"
     # Without a quorum, other rules refuse the run and give the advice.
-    is_blocked = bool(down) and bool(strict) and observed.quorum.reached
+    is_blocked = bool(down) and bool(strict_versions) and observed.quorum.reached
     if not is_blocked:
         return finding("can-add", True, "no absent voter prevents an addition", wanted)
-    measured = f"etcd {strict[0]} adds no member until {node_list(down, 'is', 'are')} back or removed"
+    measured = f"etcd {strict_versions[0]} adds no member until {node_list(down, 'is', 'are')} back or removed"
     hint = Advice(f"start {node_list(down)} first", "if that is impossible", Command("member remove", down[0]))
     return finding("can-add", False, measured, wanted, hint=hint)
 

@@ -1,6 +1,7 @@
 """Extends the default time limit for a new member of etcd while that member makes progress.
 
-A member may not answer before it has its snapshot, so the wait for its start needs this as much as the wait for its log.
+Two waits are extended: the wait until the member has caught up, and the wait until it has started. The start can take
+long too, because a member may stay silent until it has received its snapshot.
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ def _note_headway(run: Run, member_id: str, headway: Headway) -> bool:
     """Record in `headway` how far the member is, and return whether it has come closer to the leader since the last call."""
     observed = run.client.observe()
     members = run.session.etcd.listed_members()
-    return any(headway.note(observed, node) for node, member in members.items() if f"{member.id:x}" == member_id)
+    for node, member in members.items():
+        if f"{member.id:x}" == member_id:
+            return headway.note(observed, node)
+    return False
 
 
 def _receives_snapshot(run: Run, member_id: str) -> bool:
@@ -55,5 +59,7 @@ def _receives_snapshot(run: Run, member_id: str) -> bool:
         metrics = None if leader is None else run.session.etcd.metrics(leader.node_id)
     except CtlError:
         return False
-    attempt = None if metrics is None else metrics.snapshot_attempts.get(member_id)
+    if metrics is None:
+        return False
+    attempt = metrics.snapshot_attempts.get(member_id)  # None unless a transfer is in progress
     return attempt is not None and attempt <= SNAPSHOT_ATTEMPTS_MAX

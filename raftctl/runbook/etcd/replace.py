@@ -68,13 +68,16 @@ class EtcdReplace(Runbook):
         findings = membership.rules_before_removal(session, observed, old, lock_holder)
         old_first = _must_leave_first(observed, old)
         old_member = session.etcd.listed_members().get(old)
+        # A new voter that has not started must not raise the quorum. So the new member joins as a voter only if it
+        # fills the place of a removed member among an odd number of voters.
+        joins_as_voter = old_first and len(observed.membership.voters) % 2 == 1
         state = EtcdReplaceState(
             cluster=observed.cluster,
             old_id=f"{old_member.id:x}" if old_member is not None else "",
             old_first=old_first,
             name=name,
             peer_url=url,
-            as_learner=not old_first or len(observed.membership.voters) % 2 == 0,
+            as_learner=not joins_as_voter,
         )
         findings.append(_new_member(observed, name, url, removed_first=old_member if old_first else None))
 
