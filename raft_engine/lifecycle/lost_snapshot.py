@@ -27,7 +27,10 @@ async def replace_lost_snapshots(raft: Raft, data_dir: DataDir, snapshots: Snaps
     over = asyncio.create_task(raft.wait_over())
     pause_s = LOOK_S
     try:
-        while not (await asyncio.wait([over], timeout=pause_s))[0]:
+        while True:
+            done, _ = await asyncio.wait([over], timeout=pause_s)
+            if done:
+                return
             if not await in_thread(snapshots.is_newest_missing):
                 pause_s = LOOK_S
                 continue

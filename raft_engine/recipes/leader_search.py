@@ -57,7 +57,8 @@ class LeaderSearch:
             self._excluded = set()
             self._pause_s = PAUSE_S
             self._next_at = 0
-            self.url = url if url == self.url else None  # the former leader may be frozen
+            if url != self.url:  # the former leader may be frozen, and then never reports its successor
+                self.url = None
         if response.leader == response.node:
             return
         if self.url not in {url, None}:  # the leader's URL is known, and this call has avoided it on purpose
@@ -87,12 +88,13 @@ class LeaderSearch:
         """Make a URL the leader's if it answers as the leader `CONFIRMATIONS` times in a row."""
         with contextlib.suppress(NoResponseError):
             for _ in range(CONFIRMATIONS):
-                # The leader may change during the request. An exclusion belongs to the leader from before it.
-                leader = self._leader
-                excluded = self._excluded
+                # The leader may change during the request, and `notice` then replaces `_excluded`. The URL is
+                # excluded only in the set of the leader from before the request, but must be the current leader's.
+                leader_before = self._leader
+                excluded_before = self._excluded
                 response = ask(url)
-                if response.node not in {leader, None}:
-                    excluded.add(url)
-                if response.status != 200 or response.node != self._leader or url in excluded:
+                if response.node not in {leader_before, None}:
+                    excluded_before.add(url)
+                if response.status != 200 or response.node != self._leader or url in excluded_before:
                     return
             self.url = url

@@ -115,14 +115,17 @@ def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> Iter
     Yields:
         The name of every attribute that the function accesses, on any object.
     """
-    read: set[tuple[str, object]] = set()  # names with their lines
+    # These sets have pairs of an attribute's name and a line number. A line that reads an attribute only
+    # to write it again, such as `self.count = self.count + 1`, does not consult the attribute.
+    read: set[tuple[str, object]] = set()
     written: set[tuple[str, object]] = set()
     for at, step in enumerate(steps):
-        place = step.argval, step.positions and step.positions.lineno
+        line = step.positions and step.positions.lineno
+        place = (step.argval, line)
         if step.opname in _STORES and _loads(steps[at - 1], self_name):
             uses.own.add(step.argval)
             written.add(place)
-        elif step.opname in _LOADS and steps[at - 1].opname == "COPY" and _loads(steps[at - 2], self_name):  # self.name += 1
+        elif _begins_augmented_assignment(steps, at, self_name):
             uses.own.add(step.argval)
         elif step.opname in _LOADS and _loads(steps[at - 1], self_name):
             uses.own_read.add(step.argval)
@@ -135,6 +138,14 @@ def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> Iter
         if step.opname in (*_STORES, *_LOADS, "LOAD_SUPER_ATTR"):
             yield step.argval
     uses.consulted.update(name for name, _ in read - written)
+
+
+def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_name: str) -> bool:
+    """Return whether the instruction at `at` loads the attribute in a statement such as `self.name += 1`.
+
+    Such a statement loads `self`, copies it for the later store, and then loads the attribute.
+    """
+    return steps[at].opname in _LOADS and steps[at - 1].opname == "COPY" and _loads(steps[at - 2], self_name)
 
 
 def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
@@ -168,10 +179,13 @@ def _is_dropped_after(steps: list[dis.Instruction], jump: int) -> bool:
     if following is None:
         return steps[target].opname.startswith(("POP_TOP", *_TESTS))
     is_same_operator = ("TRUE" in steps[jump].opname) == ("TRUE" in steps[following].opname)
-    return not is_same_operator or _is_dropped_after(steps, following)
+    if is_same_operator:  # the value makes this operator jump too
+        return _is_dropped_after(steps, following)
+    return True  # the other operator drops the value, and evaluates its right side
 
 
 def _target(steps: list[dis.Instruction], jump: int) -> int:
+    """Return the position in `steps` at which the forward jump at position `jump` lands."""
     return next(at for at in range(jump + 1, len(steps)) if steps[at].offset >= steps[jump].argval)
 
 

@@ -104,4 +104,5 @@ class FailingFiles(SimFiles):
     def _half_sync(self, node: int) -> None:
         """Write the part that reaches the disk, before the failed sync drops the rest."""
         if self._extent is not Extent.NOT_DONE:
-            self.disk.sync_partly(node, 2 if self._extent is Extent.HALF_DONE else 1)
+            divisor = 2 if self._extent is Extent.HALF_DONE else 1  # half of the pending changes, or all
+            self.disk.sync_partly(node, divisor)

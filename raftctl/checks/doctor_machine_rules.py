@@ -18,6 +18,7 @@ def still_serving(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the timers that ran on removed nodes. The fix moves all of them to the first member that is up."""
     lost = facts.leftovers.timers
     member = next(filter(facts.now.is_up, facts.now.membership.members), "NODE")
     fix = _apply(facts).with_options(**{f"{timer.name}_on": member for timer in lost})
@@ -26,13 +27,18 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.INFO, f"the timer for {timer.name} may have been on a removed node", _apply(facts))
             continue
         evidence = f"the cluster lost its timer for {timer.name} with node {timer.node}"
-        if facts.has_tokens_file and not any(facts.has_tokens_file.values()):  # this copy of the directory may be old
+        if _directory_may_be_old(facts):
             doubt = "unless a colleague has moved it"
             yield Diagnosis(Severity.WARN, f"{evidence}, {doubt}", Advice("with the latest copy of the directory", fix))
         elif timer.has_token:
             yield Diagnosis(Severity.WARN, f"{evidence}, and the timer's token is still valid", fix)
         else:
             yield Diagnosis(Severity.INFO, evidence, fix)
+
+
+def _directory_may_be_old(facts: DoctorInput) -> bool:
+    """Return whether every node that could be checked uses other tokens than this copy of the certificate directory."""
+    return bool(facts.has_tokens_file) and not any(facts.has_tokens_file.values())
 
 
 def _apply(facts: DoctorInput) -> Command:

@@ -33,7 +33,8 @@ def _rejoin_bash_words() -> None:
         at = int(os.environ["COMP_CWORD"])
     except ValueError:  # a quote is open
         return
-    joined = _joined([*words, ""][: at + 1])
+    upto_cursor = [*words, ""][: at + 1]  # after a space, the cursor is in a new, empty word
+    joined = _joined(upto_cursor)
     os.environ.update(COMP_WORDS=shlex.join(joined), COMP_CWORD=str(len(joined) - 1))
 
 

@@ -42,6 +42,7 @@ _CAUSES: Final = {
     "leader_silent": "the previous leader, node {}, stopped responding or stepped down",
     "leader_unreachable": "the previous leader, node {}, was unreachable",
 }
+"""The text for each cause of an election. `{}` stands for the previous leader."""
 _NAMES: Final = {
     "membership/learners": "member add",
     "membership/voters": "set voters",
@@ -50,6 +51,7 @@ _NAMES: Final = {
     "backup": "backup save",
     "backup-stream": "backup save",
 }
+"""The names of requests in the history, by their shortened paths."""
 _DEFAULTS: Final = (("abort", False), ("stale", False))
 """Fields of a request that are not shown if they have this value."""
 _UNSHOWN: Final = frozenset({"expect", "expect_life", "expect_engine_run", "confirm_node", "confirm_cluster", "reason"})
@@ -213,13 +215,13 @@ def clock_conflicts(logs: Iterable[Iterable[Mapping[str, object]]], tolerance_s:
     from a leader's record to a follower's record. A follower may record an event late, which is no conflict.
     """
     of_nodes = [list(_readable(log)) for log in logs]
-    agreed = [line for log in of_nodes for line in log if line.event in _AGREED]
-    of_leaders = {(line.term, line.index): line for line in _agreed(agreed) if line.node == line.leader}
+    sightings = [line for log in of_nodes for line in log if line.event in _AGREED]
+    of_leaders = {(line.term, line.index): line for line in _agreed(sightings) if line.node == line.leader}
 
     # In each pair, the first line is known to have been written before the second.
     pairs = [pair for log in of_nodes for pair in itertools.pairwise(log)]
     pairs += itertools.pairwise(of_leaders.values())
-    for line in agreed:
+    for line in sightings:
         if of_leader := of_leaders.get((line.term, line.index)):
             pairs.append((of_leader, line))
 
@@ -302,21 +304,41 @@ def _is_noise(begin: _Line, end: _Line | None) -> bool:
 
 
 def _action(requests: Sequence[_Request]) -> Event:
-    """Return the event of one command. If a request was repeated, its last outcome counts."""
+    """Return the event for the requests of one command."""
     first = requests[0].begin
+    # A request that a node has refused with `not_leader` counts only if all were refused in this way.
     served = [one for one in requests if one.end is None or one.end.code != "not_leader"] or requests
-    outcomes = {(begin.path, begin.node): _outcome(end) for begin, end in served}
-    failures = [outcome for outcome in outcomes.values() if outcome not in {"done", "accepted"}]
-    outcome = failures[-1] if failures else list(outcomes.values())[-1]
-
     typed = first.command.rpartition(MARK)[0] or first.command
     is_step = bool(first.run) and MARK in first.command
     what = typed if typed and not is_step else _described(first)
-    if what == typed and first.path.endswith(_ON_ONE_NODE) and "--node" not in typed.split():
-        what += f" on {node_list(sorted({node for _path, node in outcomes}))}"
-    command = typed if is_step else None
-    event = Event(at=first.at, kind="action", node=served[0].begin.node, what=what, outcome=outcome, command=command)
+    if what == typed and _leaves_nodes_unnamed(typed, first.path):
+        nodes = sorted({request.begin.node for request in served})
+        what += f" on {node_list(nodes)}"
+    event = Event(
+        at=first.at,
+        kind="action",
+        node=served[0].begin.node,
+        what=what,
+        outcome=_overall_outcome(served),
+        command=typed if is_step else None,
+    )
     return _with_operator(event, first)
+
+
+def _leaves_nodes_unnamed(typed: str, path: str) -> bool:
+    """Return whether a typed command acts on single nodes without saying on which."""
+    return path.endswith(_ON_ONE_NODE) and "--node" not in typed.split()
+
+
+def _overall_outcome(requests: Iterable[_Request]) -> str:
+    """Return the outcome of a command: its last failure, or else its last success.
+
+    If a request was repeated with the same path on the same node, only its last attempt counts.
+    """
+    last_attempts = {(begin.path, begin.node): _outcome(end) for begin, end in requests}
+    outcomes = list(last_attempts.values())
+    failures = [outcome for outcome in outcomes if outcome not in {"done", "accepted"}]
+    return failures[-1] if failures else outcomes[-1]
 
 
 def _outcome(end: _Line | None) -> str:
@@ -359,16 +381,16 @@ def _changes_of_access(lines: Iterable[_Line]) -> Iterator[Event]:
 
     The lines of one change form a *round*. If a node loads the same change again, a new round begins.
     """
-    copies: dict[str, list[list[_Line]]] = {}  # the rounds of each change
+    rounds_by_change: dict[str, list[list[_Line]]] = {}
     for line in lines:
         if line.event == "access":
             changes = {"granted": line.granted, "revoked": line.revoked, "refused the certificate": line.refuse}
             what = "; ".join(f"{verb} {listed(names)}" for verb, names in changes.items() if names)
-            rounds = copies.setdefault(what, [[]])
+            rounds = rounds_by_change.setdefault(what, [[]])
             if line.node in {one.node for one in rounds[-1]}:
                 rounds.append([])
             rounds[-1].append(line)
-    for what, rounds in copies.items():
+    for what, rounds in rounds_by_change.items():
         for same in rounds:
             nodes = node_list(sorted(one.node for one in same))
             yield Event(at=same[0].at, kind="action", node=same[0].node, what=f"{nodes} {what}", outcome="done")

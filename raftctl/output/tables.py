@@ -112,24 +112,37 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     left out. If that is not enough, long cells are folded. As a last resort, each row becomes a paragraph.
     """
     if _fits(table, width):
-        return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
+        return _unfolded(table, width, color=color)
     below = [at for at, column in enumerate(table.columns) if column.below]
     spare = [at for at, column in enumerate(table.columns) if column.spare and not column.below]
     if not below and not spare:
         return _by_rich(table, width, color=color)
-    left_out: list[int] = []
-    rest = _without(table, below)
-    for at in sorted(spare, key=lambda at: -table.columns[at].spare):
-        if _fits(rest, width):
-            break
-        left_out.append(at)
-        rest = _without(table, below + left_out)
-    lines = [drawn(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
+    left_out = _columns_to_leave_out(table, width, spare, below)
+    rest = _without(table, below + left_out)
+    lines = [_unfolded(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
     if left_out:
         titles = listed([table.columns[at].title for at in sorted(left_out)])
         lines.append(folded(f"(columns left out: {titles}; to see them, widen the terminal or pipe to cat)", width))
     lines += _lines_below(table, below, width, color=color)
     return "\n".join(lines)
+
+
+def _unfolded(table: Table, width: int, *, color: bool) -> str:
+    """Return a table that fits the width as it is."""
+    return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
+
+
+def _columns_to_leave_out(table: Table, width: int, spare: list[int], below: list[int]) -> list[int]:
+    """Return as many of the `spare` columns as must go, besides those `below`, for the table to fit.
+
+    Columns are given by their positions. If the table never fits, all spare columns are returned.
+    """
+    left_out: list[int] = []
+    for at in sorted(spare, key=lambda at: -table.columns[at].spare):
+        if _fits(_without(table, below + left_out), width):
+            break
+        left_out.append(at)
+    return left_out
 
 
 def _lines_below(table: Table, below: Sequence[int], width: int, *, color: bool) -> Iterator[str]:

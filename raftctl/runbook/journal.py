@@ -335,7 +335,6 @@ def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice 
 
     Args:
         stopped: The advice for an unfinished run of another machine. It is used if no run of `runs` can be continued.
-        stopped: What to say of a run that only the cluster knows of.
     """
     run = next((run for run in runs if run.next_commands), None)
     hint = stopped if run is None else either(f"run {run.run_id} is unfinished", run.next_commands)
@@ -383,35 +382,48 @@ def read_run(path: Path) -> RunFile:
 
 def _run_of(path: Path, data: bytes) -> RunFile:
     whole, newline, torn = data.rpartition(b"\n")
-    records: list[Record] = []
-    previous = _FIRST
-    broken_at: int | None = None
-    for number, line in enumerate(whole.split(b"\n") if newline else [], start=1):
-        record = _checked(line, previous, number)
-        if record is None:
-            broken_at = number
-            break
-        records.append(record)
-        previous = str(record["sha256"])
-    try:
-        began = msgspec.convert(records[0] if records else {}, RunBegun)
-    except msgspec.ValidationError:
-        version = records[0].get("journal")  # a later format may give its fields other types
-        if isinstance(version, int) and version > FORMAT:
-            began = RunBegun(journal=version)
-        else:
-            began = RunBegun()
-            broken_at = 1
+    records, broken_at = _valid_records(whole.split(b"\n") if newline else [])
+    began = _as_run_begun(records[0]) if records else RunBegun()
+    if began is None:
+        began = RunBegun()
+        broken_at = 1
     return RunFile(
         run_id=path.stem,
         path=path,
         records=tuple(records),
         broken_at=broken_at,
-        head=previous,
+        head=str(records[-1]["sha256"]) if records else _FIRST,
         whole_bytes=len(whole) + len(newline),
         torn_bytes=len(torn),
         began=began,
     )
+
+
+def _valid_records(lines: Sequence[bytes]) -> tuple[list[Record], int | None]:
+    """Return the records before the first invalid line, and the number of that line, or None if all are valid."""
+    records: list[Record] = []
+    previous = _FIRST
+    for number, line in enumerate(lines, start=1):
+        record = _checked(line, previous, number)
+        if record is None:
+            return records, number
+        records.append(record)
+        previous = str(record["sha256"])
+    return records, None
+
+
+def _as_run_begun(first: Record) -> RunBegun | None:
+    """Convert the first record of a journal. Return None if it is damaged.
+
+    A later format may give its fields other types. That is no damage, and only the version is kept.
+    """
+    try:
+        return msgspec.convert(first, RunBegun)
+    except msgspec.ValidationError:
+        version = first.get("journal")
+        if isinstance(version, int) and version > FORMAT:
+            return RunBegun(journal=version)
+        return None
 
 
 def _checked(line: bytes, previous: str, number: int) -> Record | None:

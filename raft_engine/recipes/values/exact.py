@@ -17,10 +17,10 @@ unchanged. Neither direction is recursive, so values may be nested to any depth.
 
 An object consists of *fields*, which are its attributes, and *parts*, which are its contents, such as
 the items of a list. It has an *identity* if it matters that two places hold the same object, as opposed
-to equal ones. The tokens are:
+to equal ones. Versions 3 and 4 are versions of the recipes (see `Purpose`). The tokens are:
 
 - a scalar: itself. Extension 1 is a signed big-endian integer, extension 2 UTF-8 with surrogates.
-- `[0, [scalar, …]]`: these scalars.
+- `[0, [scalar, …]]`: these scalars, which are called a *run*.
 - `[1, shape]` … `[2]`: an object: the values of its fields, then its parts.
 - `[3, shape, [scalar, …]]`: the same in one token.
 - `[4, number]`: a reference to an earlier object. Objects with an identity are numbered from 0 as they
@@ -315,7 +315,7 @@ class Writer:
             self._tokens.append((WHOLE, shape, first))
             return None
         self._tokens.append((BEGIN, shape))
-        return iter(first) if len(first) < min(ROWS_MIN, SLICE) else self._outside_runs(first, parts)
+        return iter(first) if len(first) < min(ROWS_MIN, SLICE) else self._add_in_slices(first, parts)
 
     def _is_run(self, parts: list[Any]) -> bool:
         """Return whether the parts can be encoded in one step. If they can, add their weight to the
@@ -335,8 +335,12 @@ class Writer:
             self._tokens.append((RUN, part))
         return is_run
 
-    def _outside_runs(self, part: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
-        """Add the slices that fit into one token, and yield the items of the other slices."""
+    def _add_in_slices(self, part: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
+        """Go through an object's parts in slices, of which `part` is the first.
+
+        A slice that fits into one token is added here. The items of any other slice are yielded, so that
+        `write` adds them one by one.
+        """
         while part:
             if self._add_slice(part):
                 self._flush()
@@ -528,11 +532,15 @@ class Reader:
     def _match_fields(self, cls: Any, kind: Kind, shape: Shape) -> bool:
         """Compare the stored fields with those of a class, and set `dropped`, `problem` and `is_simple` of the shape.
 
+        A stored field that the class does not declare is dropped if it has its default, or if the class has
+        no `__dict__` to keep it in. Data is lost only if a dropped field does not have its default.
+
         Returns:
             Whether the class may be used for the objects of this shape.
         """
         declared = declared_fields(cls)
         slots = slots_of(cls)
+        # Version 3 stores no marks, so none of its fields is known to have its default.
         marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
         unknown = [name for name in shape.fields if name not in declared and name not in slots]
         has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
@@ -595,6 +603,7 @@ class Reader:
 
 
 def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
+    """Return an object of a built-in class. Its kind either builds it from the parts, or fills the empty `value`."""
     if shape.kind.build is not None:
         return shape.kind.build(shape.cls, parts)
     assert shape.kind.fill is not None, "a kind has one of the two"

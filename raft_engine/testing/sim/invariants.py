@@ -102,14 +102,7 @@ class Checks:
         removed since.
         """
         promised = node.durable
-        upto: int = promised.last.index  # the entries up to this index must have survived
-        for command in node.unreported:
-            if isinstance(command, TruncateLog):
-                upto = min(upto, command.after)
-            elif isinstance(command, ResetLog):
-                upto = 0
-        if self._made_way_for_a_snapshot(promised, found.purged):
-            upto = 0
+        upto = self._must_survive_upto(node, found)
         assert found.hard_state.vote.term >= promised.hard_state.vote.term, (
             f"durability: {node.me} has forgotten its vote: {promised.hard_state.vote} was durable, "
             f"{found.hard_state.vote} is there"
@@ -122,6 +115,21 @@ class Checks:
         )
         for entry in promised.read(max(found.purged.index, promised.purged.index), upto):
             assert found.holds(entry.log_id), f"durability: {node.me} has lost {entry}, which was durable"
+
+    def _must_survive_upto(self, node: SimNode, found: DiskImage) -> int:
+        """Return the last durable index that must have survived, or 0 if the log may have been reset.
+
+        A truncation or reset may have reached the disk, although it was not reported as durable.
+        """
+        upto: int = node.durable.last.index
+        for command in node.unreported:
+            if isinstance(command, TruncateLog):
+                upto = min(upto, command.after)
+            elif isinstance(command, ResetLog):
+                upto = 0
+        if self._made_way_for_a_snapshot(node.durable, found.purged):
+            return 0
+        return upto
 
     def _made_way_for_a_snapshot(self, promised: DiskImage, start: LogId) -> bool:
         """Return whether the log was reset because it contradicted a committed entry.
@@ -142,18 +150,24 @@ class Checks:
         now = _Seen(state.vote.term, state.committed, state.applied.index, state.log.purged.index, snapshot.index)
         start_number, before = self._seen.get(node, (0, now))
         is_same_run = start_number == node.start_number
-        if is_same_run and before != now:
+        if not is_same_run:
+            before = now  # values may go back at a start, so there is nothing to compare them with
+        if before != now:
             for name, old, new in zip(_Seen._fields, before, now, strict=True):
                 assert new >= old, f"nothing goes back: {name} of {node.me} went back from {old} to {new}"
         self._seen[node] = (node.start_number, now)
         if state.leader is not None:
-            self._check_leader(node, engine, state.leader, before.committed if is_same_run else now.committed)
+            self._check_leader(node, engine, state.leader, before.committed)
         if is_same_run and now.committed == before.committed:
             return
         self._record_committed(node, engine)
-        # Compare the entries that the node has newly committed. After a start, the last three serve as a sample.
         upto = min(state.committed, len(self.committed))
+        # Compare the entries that the node has newly committed. After a start, the last three serve as a sample.
         since = before.committed if is_same_run else upto - 3
+        self._compare_committed(node, since, upto)
+
+    def _compare_committed(self, node: SimNode, since: int, upto: int) -> None:
+        """Check that the node's entries after `since` and up to `upto` are the committed ones, unless they are purged."""
         purged = node.view.purged.index
         for entry in node.view.read(max(since, purged), max(upto, purged)):
             known = self.committed[entry.index - 1]

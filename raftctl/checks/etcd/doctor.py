@@ -16,7 +16,7 @@ from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
 from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
-from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
+from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, PeerUrl
 from raftctl.cluster.models import NodeStatus
 from raftctl.config.endpoint_url import has_loopback_host
 from raftctl.credentials.renewal import how_to_renew
@@ -61,11 +61,16 @@ _KNOWN_FAULTS: Final[Mapping[Fault, tuple[Severity, str, Hint]]] = {
 
 
 def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
-    """Return how to shrink the databases. Every key keeps its latest value, so the latest revision is safe to name.
+    """Return how to shrink the databases.
 
-    A compaction deletes history that clients may need. So the fix is automatic only if it needs no
-    compaction. etcd counts the space that a compaction frees only after further writes, so a full database
-    without history is defragmented whatever its figures say.
+    A compaction deletes history that clients may need, so the fix is automatic only if it needs no compaction.
+    If no history is left, the fix is to defragment, even if the figures promise no gain: etcd counts the space
+    that a compaction has freed only after further writes, which a full database refuses.
+
+    A compaction keeps the latest value of every key, so the advice can safely name the latest revision.
+
+    Args:
+        is_full: Whether etcd has raised the alarm `nospace`.
     """
     if facts.now.has_alarm("corrupt", LEFTOVER_ALARM):
         return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
@@ -76,8 +81,8 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     if facts.etcd.is_compacted:
         return Advice(shrink, "if that frees too little, delete keys, or raise --quota-backend-bytes")
     databases = [status.etcd for status in facts.now.statuses if status.etcd is not None]
-    is_shrinking_enough = all(0 < one.in_use_bytes <= QUOTA_SHARE_MAX * (one.quota_bytes or 0) for one in databases)
-    if is_full and is_shrinking_enough:
+    is_defragmenting_enough = all(0 < one.in_use_bytes <= QUOTA_SHARE_MAX * (one.quota_bytes or 0) for one in databases)
+    if is_full and is_defragmenting_enough:
         return Advice(shrink, "to free more space, first run", compact)
     return Advice(compact, "then", Command("defragment"), "then", Command("alarm clear"))
 
@@ -135,27 +140,41 @@ def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.etcd is None or (peer := facts.etcd.peer_urls.get(status.node_id)) is None:
             continue
-        wanted = own.get("initial-advertise-peer-urls") if own.get("name") == status.etcd.name else None
-        update = OtherCommand("etcdctl member update", status.incarnation, peer_urls=wanted or URL)
-        fix = Advice("register its real peer URL", update)
-        if status.node_id in facts.now.membership.learners:  # before 3.5.31 and 3.6.12, an update promotes a learner
-            fix = Advice(Command("member remove", status.node_id), "then add it again with its real peer URL")
-        evidence = f"is registered with the peer URL {peer.url}"
-        if wanted and peer.url not in wanted.split(","):
-            evidence += f", but its manifest has {wanted}, so the other members cannot reach it"
-            yield Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
-        elif peer.is_open:
-            continue
-        elif has_loopback_host(peer.url) and not has_loopback_host(status.advertised.management):
-            evidence += ", which no other machine can reach"
-            yield Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
-        else:
-            evidence += ", which accepts no connection from here"
-            fix = fix.under("unless a firewall is the cause")
-            yield Diagnosis(Severity.INFO, printable(evidence), fix, node=status.node_id)
+        in_manifest = own.get("initial-advertise-peer-urls") if own.get("name") == status.etcd.name else None
+        fix = _to_correct_peer_url(facts, status, in_manifest)
+        if (diagnosis := _judge_peer_url(status, peer, in_manifest, fix)) is not None:
+            yield diagnosis
+
+
+def _to_correct_peer_url(facts: DoctorInput, status: NodeStatus, in_manifest: str | None) -> Advice:
+    """Return how to register a member with its real peer URL."""
+    if status.node_id in facts.now.membership.learners:  # before 3.5.31 and 3.6.12, an update promotes a learner
+        return Advice(Command("member remove", status.node_id), "then add it again with its real peer URL")
+    update = OtherCommand("etcdctl member update", status.incarnation, peer_urls=in_manifest or URL)
+    return Advice("register its real peer URL", update)
+
+
+def _judge_peer_url(status: NodeStatus, peer: PeerUrl, in_manifest: str | None, fix: Advice) -> Diagnosis | None:
+    """Return what is wrong with the peer URL of a member, or None.
+
+    Args:
+        in_manifest: The peer URLs in this machine's manifest, if that is the manifest of this member.
+    """
+    registered = f"is registered with the peer URL {peer.url}"
+    if in_manifest and peer.url not in in_manifest.split(","):
+        evidence = f"{registered}, but its manifest has {in_manifest}, so the other members cannot reach it"
+        return Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
+    if peer.is_open:
+        return None
+    if has_loopback_host(peer.url) and not has_loopback_host(status.advertised.management):
+        evidence = f"{registered}, which no other machine can reach"
+        return Diagnosis(Severity.WARN, printable(evidence), fix, node=status.node_id)
+    evidence = f"{registered}, which accepts no connection from here"
+    return Diagnosis(Severity.INFO, printable(evidence), fix.under("unless a firewall is the cause"), node=status.node_id)
 
 
 def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report a manifest that still starts a new cluster of one member, although the cluster has grown."""
     own = facts.etcd.own_options
     is_first = own.get("initial-cluster-state") != "existing" and "," not in own.get("initial-cluster", "")
     if own and is_first and len(facts.now.membership.nodes) > 1:
@@ -265,7 +284,11 @@ def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report frequent leader changes, as counted by the member with the shortest uptime, whose count is the most recent."""
+    """Report frequent leader changes.
+
+    Each member counts the changes since its own start. Of the members that have counted too many, the one
+    with the shortest uptime is quoted, because its count is the most recent.
+    """
     most, period_s = _LEADER_CHANGES_ALERT
     often = []
     for one in facts.etcd.metrics.values():
