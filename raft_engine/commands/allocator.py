@@ -5,9 +5,10 @@ be used by another. Here SQLite's pages and larger byte strings are allocated by
 freed by another, and each rebuilt store starts new threads. With several arenas, a process therefore
 grows with each rebuild, although it has enough free memory.
 
-glibc also maps large blocks separately, and returns them to the system when they are freed. By default,
-it raises the size for that to the largest block that was freed so far. The second log segment that a
-process reads would then stay in an arena for good, so the size is fixed.
+glibc also maps each block above a threshold separately, and returns it to the system when it is freed.
+By default, it raises that threshold to the size of the largest block that was freed so far. The second log
+segment that a process reads would then come from an arena, and stay there for good. So this module
+sets a fixed threshold.
 
 Source: mallopt(3); `benchmarks/soak.py`.
 """

@@ -37,9 +37,7 @@ def check_usable(config: NodeConfig) -> None:
 
 
 def why_not_new(config: NodeConfig) -> str:
-    """Return where the node's data is if its directory is empty but there is other data; otherwise
-    "".
-    """
+    """Return where the node's data is, if its directory holds none but another place does. Otherwise the result is empty."""
     if holds_data(config.data_dir, config.cluster, config.node_id):
         return ""
     return data_elsewhere(config.data_dir, config.cluster, config.node_id)

@@ -131,21 +131,23 @@ def _voter_set(
     """Return the wanted voters with their incarnations. A requested voter gets the incarnation of
     the learner with its id, if there is one.
     """
-    voters = state.membership.configs[-1]
-    named = (event.voters or frozenset()) | event.add_voters
-    wanted = (voters.keys() if event.voters is None else event.voters) | event.add_voters
+    present = state.membership.configs[-1]
+    named_in_request = (event.voters or frozenset()) | event.add_voters
+    # `event.voters` replaces the whole set. If it is None, the additions and removals apply to the present voters.
+    wanted = (present.keys() if event.voters is None else event.voters) | event.add_voters
     wanted = wanted - event.remove_voters - event.remove_members
     if not wanted:
         return Refusal(RefusalCode.EMPTY_MEMBERSHIP, "a cluster needs at least one voter", state.me.node_id)
     result: VoterSet = {}
     for node_id in sorted(wanted):
         # Only a request that names the node replaces a voter's incarnation by the learner's.
-        requested = learners.get(node_id) if node_id in named else None
-        incarnation = requested or voters.get(node_id)
+        learner_incarnation = learners.get(node_id) if node_id in named_in_request else None
+        incarnation = learner_incarnation or present.get(node_id)
         if incarnation is None:
             refusal = _not_found(state, node_id, "a learner or voter")
             return Refusal(RefusalCode.LEARNER_NOT_FOUND, refusal.detail, refusal.leader, hint="add it as a learner first")
-        if voters.get(node_id) != incarnation:
+        is_promoted = present.get(node_id) != incarnation
+        if is_promoted:
             lacks = _what_it_lacks(state, leader.progress.get(PeerId(node_id, incarnation)))
             if lacks:
                 hint = "wait until the node has caught up: add it with the option blocking, or check its lag"
@@ -309,8 +311,10 @@ def on_step_down_requested(state: RaftState, event: StepDownRequested, now: Mill
 
 
 def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now: Millis, out: Outbox) -> None:
-    """Take the next step to re-admit the new incarnation of a node: add it as a learner, if the
-    operator allowed it, then make the joint change.
+    """Take the next step to re-admit the new incarnation of a node.
+
+    The first step adds it as a learner, if the operator allowed that. The second step is the joint
+    change. A call appends at most one configuration, and looks for a second step before a first one.
 
     The configuration itself shows that a re-admission has begun, so any later leader completes the
     re-admission.

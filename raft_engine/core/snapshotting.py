@@ -19,9 +19,10 @@ Rules:
    state. So the pause after a point depends on the size of the state, and a large state keeps a
    long log.
 7. With fewer than three voters no node can be rejoined, so each node needs a full snapshot as the
-   second copy of its state. After the removal of a voter the node replaces its point at once. After
-   a restore, the node waits a moment, and for the whole pause if learners show that the cluster is
-   growing.
+   second copy of its state. If the removal of a voter has made the cluster that small, the node
+   replaces its point at once. A restored cluster, however, starts small and usually grows, which makes
+   the full snapshot needless. So a restored node waits a moment for a learner, and if there is one,
+   it waits for the whole pause of rule 4.
 8. A damaged node of such a cluster builds no snapshot, which would replace the good copy.
 Source: dissertation 5.1; openraft `engine/handler/snapshot_handler/`, `core/raft_core.rs`
 (`trigger_snapshot_by_policy`).
@@ -77,9 +78,9 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     if not config.snapshot_logs_since_last or applied <= state.snapshot.last_log_id.index:
         return
     bytes_max = max(config.snapshot_log_bytes_since_last, state.snapshot.size_bytes)
-    grown = state.log.sizes.total - state.snapshot_tried_total
-    is_due = applied >= state.snapshot_tried + config.snapshot_logs_since_last or grown >= bytes_max
-    if (is_due and now >= state.snapshot_pause_until) or grown >= 2 * bytes_max:
+    grown_bytes = state.log.sizes.total - state.snapshot_tried_total
+    is_due = applied >= state.snapshot_tried + config.snapshot_logs_since_last or grown_bytes >= bytes_max
+    if (is_due and now >= state.snapshot_pause_until) or grown_bytes >= 2 * bytes_max:
         _build(state, now, out)
 
 
@@ -93,13 +94,21 @@ def for_small_cluster(state: RaftState, now: Millis, out: Outbox) -> None:
     """Replace a point by a full snapshot if there are too few voters for a rejoin (rule 7)."""
     if state.membership.allows_rejoin or state.applied.index < state.effective.log_id.index:
         return
-    last_build_failed = state.snapshot_tried > state.snapshot.last_log_id.index
-    has_shrunk = state.snapshot.membership.membership.allows_rejoin  # there were enough voters at the point
-    may_grow = not has_shrunk and (bool(state.membership.learners) or now < state.snapshot_begun_at + GROWTH_WAIT_MS)
-    waits_for_pause = last_build_failed or may_grow
-    is_due = not waits_for_pause or now >= state.snapshot_pause_until
-    if is_due and state.config.snapshot_logs_since_last > 0 and state.applied.index > state.snapshot_tried:
+    if now < state.snapshot_pause_until:
+        last_build_failed = state.snapshot_tried > state.snapshot.last_log_id.index
+        if last_build_failed or _may_grow(state, now):
+            return
+    is_policy_on = state.config.snapshot_logs_since_last > 0
+    if is_policy_on and state.applied.index > state.snapshot_tried:
         _build(state, now, out)
+
+
+def _may_grow(state: RaftState, now: Millis) -> bool:
+    """Return whether a small cluster may soon get more voters, as it does after a restore (rule 7)."""
+    had_enough_voters = state.snapshot.membership.membership.allows_rejoin
+    if had_enough_voters:
+        return False  # the cluster has shrunk since the snapshot
+    return bool(state.membership.learners) or now < state.snapshot_begun_at + GROWTH_WAIT_MS
 
 
 def _pause(state: RaftState, meta: SnapshotMeta | None, took_ms: Millis, now: Millis) -> None:

@@ -68,20 +68,22 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     terms: SimpleQueue[int | None] = SimpleQueue()
     """The terms in which this node leads. None means that the engine has stopped."""
 
-    async def watch_end(engine: ServiceRaft) -> None:
+    # These three coroutines run in the engine's thread.
+    async def report_engine_end(engine: ServiceRaft) -> None:
         try:
             await _wait_for_end(engine)
         finally:
             terms.put(None)
 
-    async def begin(engine: ServiceRaft) -> tuple[Any, asyncio.Task[None]]:
-        return engine.on_leader_change(lambda term: terms.put(int(term)), _nothing), asyncio.create_task(watch_end(engine))
+    async def subscribe(engine: ServiceRaft) -> tuple[Any, asyncio.Task[None]]:
+        leadership = engine.on_leader_change(lambda term: terms.put(int(term)), _nothing)
+        return leadership, asyncio.create_task(report_engine_end(engine))
 
-    async def end(_engine: ServiceRaft) -> None:
-        ending.cancel()
+    async def unsubscribe(_engine: ServiceRaft) -> None:
+        engine_end.cancel()
         await watch.close()
 
-    watch, ending = raft.run(begin)
+    watch, engine_end = raft.run(subscribe)
     try:
         while (term := terms.get()) is not None:
             if raft.leads(term):
@@ -90,10 +92,10 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
                     work(term)
                 finally:
                     raft.working_for.reset(before)
-        ending.result()  # raises if the engine has failed
+        engine_end.result()  # raises if the engine has failed
     finally:
         with contextlib.suppress(Fatal):  # the engine was already shut down
-            raft.run(end)
+            raft.run(unsubscribe)
 
 
 async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -> None:
@@ -129,4 +131,4 @@ async def _wait_for_end(raft: Raft) -> None:
 
 
 def _nothing(_term: Term) -> None:
-    """Do nothing. The watch has already cancelled the task of `start`."""
+    """Serve as the `stop` callback. Nothing is left to do, because the watch has cancelled the `start` callback."""

@@ -83,9 +83,12 @@ def contents_of(value: object) -> Contents | None:
 
 
 def _taken_apart(value: object) -> Contents | None:
+    """Walk through a value, and return its contents, or None at the first opaque part."""
     contents = Contents()
-    # The number and the object for each address. Holding the object keeps its address from being reused.
+    # For each address, the serial number of the visit and the object. The outline records a second reference to an
+    # object by that number. Holding the object keeps its address from being reused.
     visited: dict[int, tuple[int, object]] = {}
+    # Each part comes with whether it is the key of a dict or inside one, because keys do not count as data.
     todo: list[tuple[Any, bool]] = [(value, False)]
     while todo:
         part, is_key = todo.pop()
@@ -94,12 +97,15 @@ def _taken_apart(value: object) -> Contents | None:
             contents.outline.append((cls, part))
             contents.has_data |= part is not None and not is_key
         elif id(part) in visited:
-            contents.outline.append(("same", visited[id(part)][0]))
+            serial, _ = visited[id(part)]
+            contents.outline.append(("same", serial))
         elif _is_tool(part):
             contents.outline.append(("tool", id(part)))
             contents.tools[id(part)] = part
-        elif (kind := kind_of(cls)) is None or hasattr(cls, "__del__"):  # a copy would release the original's resource
+        elif (kind := kind_of(cls)) is None:
             return None
+        elif hasattr(cls, "__del__"):
+            return None  # the finaliser of a copy would release the original's resource
         else:
             visited[id(part)] = len(visited), part
             fields = fields_of(part)

@@ -44,16 +44,19 @@ def _slow_disk(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Advice:
     """Return what helps until a leader has a faster disk: a faster leader, or else timeouts that suit the disks."""
     voters_ms = {node: sync_ms for node, sync_ms in syncs_ms.items() if node in facts.now.membership.voters}
-    fast = [node for node in _current_voters(facts.now) if voters_ms.get(node, math.inf) < SYNC_MS_SLOW]
+    fast = [node for node in _voters_keeping_up(facts.now) if voters_ms.get(node, math.inf) < SYNC_MS_SLOW]
     if successors := [node for node in fast if node not in facts.now.drained]:
-        return Advice("until then", Command("trigger transfer-leader", to=min(successors, key=voters_ms.__getitem__)))
+        fastest = min(successors, key=voters_ms.__getitem__)
+        return Advice("until then", Command("trigger transfer-leader", to=fastest))
     needed_ms = SYNCS_PER_TIMEOUT * max(voters_ms.values(), default=0.0)
-    return _longer_timeouts(facts, needed_ms).under("if the disks stay slow") if _timeout_ms(facts) < needed_ms else Advice()
+    if _timeout_ms(facts) < needed_ms:
+        return _longer_timeouts(facts, needed_ms).under("if the disks stay slow")
+    return Advice()
 
 
 def _slow_link(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report timeouts that are too short for the farthest voter. The shortest round trip is used, because load adds to the others."""
-    trips_ms = {node: facts.now.targets[node].round_trip_min_ms or 0.0 for node in _current_voters(facts.now)}
+    trips_ms = {node: facts.now.targets[node].round_trip_min_ms or 0.0 for node in _voters_keeping_up(facts.now)}
     if not trips_ms:
         return
     farthest = max(trips_ms, key=trips_ms.__getitem__)
@@ -66,8 +69,11 @@ def _slow_link(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(Severity.INFO, evidence, _longer_timeouts(facts, needed_ms))
 
 
-def _current_voters(observed: Observation) -> list[int]:
-    """Return the voters that keep up with the leader. Heartbeats to any other voter wait behind the data that it lacks."""
+def _voters_keeping_up(observed: Observation) -> list[int]:
+    """Return the voters that keep up with the leader.
+
+    Only their round trips measure the link, because a heartbeat to any other voter waits behind the data that it lacks.
+    """
     return [
         node
         for node, target in observed.targets.items()

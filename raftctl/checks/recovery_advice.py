@@ -50,8 +50,9 @@ def to_restore_all(observed: Observation) -> str:
 
 
 def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
-    """Whether a node lost entries that it acknowledged, and so perhaps votes. A node wiped by
-    raftctl kept its vote.
+    """Whether a node has lost entries that it acknowledged, and so may have lost its vote too.
+
+    A node that raftctl has wiped lacks such entries as well, but does not count, because the wipe keeps the vote.
     """
     if observed.is_new_incarnation(status):
         return False
@@ -79,8 +80,9 @@ def has_lost_vote(observed: Observation, node: int) -> bool:
 
 
 def is_retired(observed: Observation, node: NodeReport) -> bool:
-    """Whether an endpoint is unreachable and is not a member's address. While a member is unreachable,
-    the endpoint may be another name of that member.
+    """Whether an endpoint is unreachable and is not a member's address.
+
+    That is certain only if every member answers. Otherwise the endpoint may be another name of a silent member.
     """
     is_silent = node.node_id is None and node.error is not None and node.error.code == "unreachable"
     return is_silent and observed.knows_members and all(observed.status(member) for member in observed.membership.nodes)
@@ -288,14 +290,24 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     if observed.is_etcd:
         start = f"start {node_list(silent)} with the old data directory"
         return Advice(start, "if a majority is destroyed", TO_RESTORE_ETCD)
+    return _to_restore_engine_quorum(observed, down, silent)
 
+
+def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: list[int]) -> Advice:
+    """Return how to bring back the voters of a raft_engine cluster, beginning with those that may have their data.
+
+    Args:
+        down: The voters that do not count as up. Each is silent, or answers with its data, or answers without it.
+        silent: Those of `down` that do not answer.
+    """
     lost = [node for node in down if _is_lost(observed, node)]
-    answering = [status for status in observed.statuses if status.node_id in down and status.node_id not in lost]
-    advice = _to_bring_back(observed, silent, answering)
+    with_data = [status for status in observed.statuses if status.node_id in down and status.node_id not in lost]
+    advice = _to_bring_back(observed, silent, with_data)
     if observed.quorum.reached:
         return Advice(advice, *(Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in lost))
     if lost:
         advice = _with_lost_data(observed, advice, lost)
+    # A recovery is not suggested while a voter that is silent to raftctl still answers the leader.
     may_be_destroyed = bool(silent or lost) and not observed.quorum.heard
     if not may_be_destroyed:
         return advice
@@ -337,7 +349,7 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     The advice is complete in itself, because `doctor` may show a finding about a run in place of the voter's own.
     """
     node = status.node_id
-    why = observed.absence(status.node_id)
+    why = observed.absence(node)
     if status.fatal is not None:
         return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"
     if status.stopped:

@@ -300,11 +300,12 @@ class HttpClusterClient:
         headers = {"range": f"bytes={begin}-{begin + count - 1}"}
         reply = send_to_node(self._http, node, "GET", url + path, headers=headers, wait_s=wait_s, within_s=_PART_WITHIN_S)
         require_success(reply, url)
-        # While the node is still making the backup, the size is `*`, and there is an estimate but no checksum.
         size = reply.headers.get("content-range", "").rpartition("/")[2]
-        sha256 = None if size == "*" else reply.headers.get("etag", "").strip('"')
-        if sha256 is None:
+        if size == "*":  # the node is still making the backup, so it has an estimate and no checksum
             size = reply.headers.get("x-raft-estimated-size", "0")
+            sha256 = None
+        else:
+            sha256 = reply.headers.get("etag", "").strip('"')
         if reply.status != 206 or not size.isdecimal() or not reply.body:
             raise not_an_endpoint(url, "it does not send parts of a backup")
         return models.BackupPart(reply.body, int(size), sha256)
@@ -371,9 +372,14 @@ class HttpClusterClient:
     ) -> Reply:
         """Send a request to a node that can serve it, and try a second time if the first try may have missed that node.
 
-        The second try is safe, because no node has carried out the request: a node that does not answer its probe
-        is not sent the request. That node gets the full timeout in the second try, and by then another node may
-        lead. Behind a balancer, the second try names the leader.
+        The first try can miss the node in three ways:
+
+        - The node was too slow for its probe. The second try gives it the full timeout.
+        - A balancer chose another node. The second try names the leader.
+        - The nodes have begun a new cluster. The second try is for that cluster.
+
+        The second try is safe, because no node has carried out the request: each node has either refused it
+        or was not reached.
         """
         self._nodes.learn_cluster()
         unanswered = set(self._nodes.known.unanswered)
@@ -422,7 +428,7 @@ class HttpClusterClient:
             if is_unchecked_change and (stranger := self._nodes.stranger(url)) is not None:
                 raise stranger
             try:
-                reply = self._send_noting(method, url, path, body, headers)
+                reply = self._send_and_record(method, url, path, body, headers)
             except CtlError as error:
                 if error.code != "unreachable":
                     raise
@@ -431,7 +437,7 @@ class HttpClusterClient:
             if reply.status == 421:
                 leader = self._nodes.leader_of(reply, url)
                 selector.reach(leader)
-                return self._send_noting(method, leader, path, body, headers)
+                return self._send_and_record(method, leader, path, body, headers)
             if method == "GET" and reply.status >= 500 and code_of(reply) == GAVE_UP:
                 self._nodes.known.move_to_end(url)
                 refused = reply
@@ -453,7 +459,9 @@ class HttpClusterClient:
             urls.sort(key=lambda url: url != nodes.known.leader)
         return urls
 
-    def _send_noting(self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
+    def _send_and_record(
+        self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
+    ) -> Reply:
         """Send a request, and record whether the URL was silent and whether it leads, for the choice of the next URL."""
         leader = self._nodes.leader_behind(url)
         send = self._http.send if leader is None else partial(send_to_node, self._http, leader)
@@ -527,6 +535,7 @@ def _needs_leader(method: str, path: str) -> bool:
 
 
 def _no_answer(silent: Sequence[CtlError]) -> CtlError:
+    """Return the one error to report for a request that no node has answered, given the error of each URL."""
     if len(silent) == 1 or all(isinstance(error, NoTimeLeftError) or error.code == "other_cluster" for error in silent):
         return silent[0]
     if late := next((error for error in silent if isinstance(error, NoTimeLeftError)), None):

@@ -29,7 +29,9 @@ from raftctl.text import counted, node_list
 from raftctl.views.cluster import cluster_data, headline, status_table
 
 _Nodes = Annotated[list[str], argument("NODE...", "Node ids.", autocompletion=complete_nodes)]
-"""Nodes as text, because the session would look for them in the cluster of the current context."""
+"""The nodes stay text until `_find` resolves them. The session would look them up in the cluster of the current
+context, which need not be the local cluster.
+"""
 
 
 def up(
@@ -131,16 +133,19 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
 def _check_no_data_lost(observed: Observation) -> None:
     """Fail if waiting cannot help: the leader has fenced a node, or too few nodes have their data to elect a leader."""
     if observed.leader is not None:
-        lost = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
-        hint = Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in lost))
-    else:
-        lost = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
-        if 2 * len(lost) < len(observed.membership.voters):
-            return
+        fenced = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
+        if fenced:
+            raise _data_lost(fenced, Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in fenced)))
+        return
+    emptied = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
+    majority_has_data = 2 * len(emptied) < len(observed.membership.voters)
+    if emptied and not majority_has_data:
         start_over = Advice("to start over", Command("dev down", purge=True), "then", Command("dev up"))
-        hint = Advice("to keep the data that is left", Command("doctor", c=CONTEXT), start_over)
-    if lost:
-        raise CtlError("not_observed", f"the nodes are running, but {node_list(lost, 'has', 'have')} lost data", hint=hint)
+        raise _data_lost(emptied, Advice("to keep the data that is left", Command("doctor", c=CONTEXT), start_over))
+
+
+def _data_lost(nodes: list[int], hint: Advice) -> CtlError:
+    return CtlError("not_observed", f"the nodes are running, but {node_list(nodes, 'has', 'have')} lost data", hint=hint)
 
 
 def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:

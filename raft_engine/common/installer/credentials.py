@@ -72,44 +72,64 @@ def put_credentials(
         remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
 
     Returns:
-        The credentials that the machine has ever had, before and after these changes.
+        Two lists of the credentials that the machine has ever had or seen revoked: the one before these
+        changes, and the one after them.
     """
     report = changes.report
     ever_had = set(remembered)
-    added = set[str]()
+    gained = set[str]()
     for setting, sent in intended(request, report.settings).items():
         path = ETC / str(report.settings[setting])
         present = text_of(ETC / str(in_use.get(setting, path)))
         text = _tokens_file(sent, present) if setting == "security.tokens" else sent
         old = credentials_in(present)
         new = credentials_in(text)
-        if setting == "tls.ca" and old and not old & new:
-            raise InstallError(
-                f"{path} has another CA, so these files are outdated, or are for another cluster of the same name; "
-                "if the machine has only missed a change of the CA, delete that file"
-            )
+        if setting == "tls.ca":
+            _check_shares_authority(path, old, new)
         if text_of(path) != text and not _may_replace(path):
             report.problems.append(f"{setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself")
             continue
         ever_had |= old | _revocations_in(present)
-        added |= _revocations_in(text) | new
+        gained |= _revocations_in(text) | new
         # If the present file is empty or lost, the credentials that it lacks were not removed on purpose.
         returning = (new - old) & ever_had if old else set()
         if setting == "security.tokens":
-            # Credentials are remembered by descriptive names. A bare id can only come from a revocation.
-            revoked_ids = {one for one in ever_had if ID.fullmatch(one)}
-            revocations = revoked_ids - {one.id for one in clients_in(present)}
+            revocations = _revocations_in_force(ever_had, present)
             report.revocations = sorted(revocations)
             report.clients = [*map(str, clients_in(text))]
             returning |= _revoked_clients(text, present, revocations)
-        if setting == "tls.ca" and old - new:
-            latest = _latest_authority(present)
-            if latest not in new:
-                returning.add(f"list of CAs without the newer {latest}")
+        if setting == "tls.ca":
+            returning |= _outdated_authority_list(present, old, new)
         report.revoked += sorted(returning)
         if changes.put(path, text, _difference(old, new)):
             report.changes_credentials = True
-    return sorted(ever_had), sorted(ever_had | added)
+    return sorted(ever_had), sorted(ever_had | gained)
+
+
+def _check_shares_authority(path: Path, old: set[str], new: set[str]) -> None:
+    """Refuse a new list of CAs that has no CA in common with the machine's list, if the machine has one."""
+    if old and old.isdisjoint(new):
+        raise InstallError(
+            f"{path} has another CA, so these files are outdated, or are for another cluster of the same name; "
+            "if the machine has only missed a change of the CA, delete that file"
+        )
+
+
+def _outdated_authority_list(present: str, old: set[str], new: set[str]) -> set[str]:
+    """Return a name for the new list of CAs if it drops the youngest CA of the file `present`, or else an empty set."""
+    if old <= new:
+        return set()
+    latest = _latest_authority(present)
+    return set() if latest in new else {f"list of CAs without the newer {latest}"}
+
+
+def _revocations_in_force(ever_had: set[str], present: str) -> set[str]:
+    """Return the ids that the machine knows as revoked, except those that its tokens file `present` admits.
+
+    `ever_had` holds each credential under a descriptive name, so a bare id in it can only come from a revocation.
+    """
+    revoked_ids = {one for one in ever_had if ID.fullmatch(one)}
+    return revoked_ids - {one.id for one in clients_in(present)}
 
 
 def _difference(old: set[str], new: set[str]) -> str:

@@ -35,7 +35,11 @@ def digest_of_token(timer: Timer) -> str:
 
 
 def put_timers(request: Request, changes: Changes) -> None:
-    """Add the changes of the timers. An enabled timer always gets the present endpoints."""
+    """Add the changes of the timers. A timer that the request does not name stays enabled or disabled.
+
+    An enabled timer gets a context file if it has none. An existing file gets the request's endpoints, unless the
+    operator has deleted its header to keep their own edits.
+    """
     report = changes.report
     cluster = report.settings["cluster"]
     if request.timers.get("repairs") and report.version and not supports_repair_timer(report.version):
@@ -47,8 +51,9 @@ def put_timers(request: Request, changes: Changes) -> None:
         context = text_of(ETC / timer.context)
         is_on = token.exists() and property_of(unit, "UnitFileState") == "enabled"
         is_wanted = request.timers.get(name, is_on)
-        will_be_on = is_on if request.dry_run else is_wanted
-        if will_be_on:
+        # The report describes the machine after this call, and a dry run changes nothing.
+        is_on_afterwards = is_on if request.dry_run else is_wanted
+        if is_on_afterwards:
             report.timers[name] = digest_of_token(timer)
         if timer.token in request.files:
             changes.put(token, request.files[timer.token])

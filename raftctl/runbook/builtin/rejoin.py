@@ -185,16 +185,24 @@ class Rejoin(Rebuild):
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """Return the progress of an earlier run, or None to start anew.
 
-        A run is not continued if it has not begun to stop its node, or if the node is faulty again after its wipe.
+        A run is not continued if its node is faulty again after the wipe, if its node is gone and the run is not
+        being rolled back, or if it has not begun to stop its node.
         """
-        replication = observed.replication(self._target)
-        is_awaited = replication is not None and replication.revert_armed  # the node has not come back empty yet
-        # An earlier run has wiped the node, the node has come back, and a fresh check has found it faulty again.
-        is_outdated = self.doubt and progress.facts.get("wipe_order") and not is_awaited
+        if self._is_faulty_again(observed, progress):
+            return None
         is_gone = why_gone(self._target, observed, incarnation=progress.facts.get("incarnation", ""))
-        if is_outdated or (is_gone and not progress.undoing) or "stop" not in progress.begun:
+        if is_gone and not progress.undoing:
+            return None
+        if "stop" not in progress.begun:
             return None
         return with_own_driver(session, self.params, progress)
+
+    def _is_faulty_again(self, observed: Observation, progress: RunProgress) -> bool:
+        """Return whether an earlier run has wiped the node, the node has come back, and a fresh check has found it faulty."""
+        replication = observed.replication(self._target)
+        if replication is not None and replication.revert_armed:
+            return False  # the permission is unused, so the node has not come back empty yet
+        return bool(self.doubt and progress.facts.get("wipe_order"))
 
     def why_needless(self, run: Run, observed: Observation) -> str:
         """Return a sentence if another run has rebuilt the node. Retired data that is newer than this run shows that."""
@@ -207,6 +215,7 @@ class Rejoin(Rebuild):
         return f"node {node} has been rebuilt" if is_rebuilt else ""
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
+        """Return the rules that a continued run is excused from. A node that does not answer cannot show its identity."""
         if "stop" not in progress.begun:
             return ()
         return {"identity", "space"} if observed.status(self._target) is None else {"space"}
@@ -408,16 +417,20 @@ class Rejoin(Rebuild):
             set_campaigns(run, self._target, campaigns=False)
 
     def _start_again(self, run: Run) -> None:
-        """Undo the stop. If the node has run with wiped data, also revoke the permission that `_revoke_permission` left."""
+        """Undo the stop.
+
+        A node that has run with wiped data needs the permission to come back with its old log. So
+        `_revoke_permission` has left the permission in place, and it is revoked here, after the start.
+        """
         if self.state.ran:
             self._start_node(run)
-            runs = True
+            engine_runs = True
         elif not self.state.ran_wiped and status_if_up(run.client, self._target) is not None:
             return  # the node's engine was stopped before the run, too
         else:
-            runs = wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
+            engine_runs = wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
         if self.state.ran_wiped:
-            if runs:
+            if engine_runs:
                 self._until_followed(run)
             disarm(run, self._target)
 
@@ -464,15 +477,18 @@ class Rejoin(Rebuild):
         A node that has run with wiped data needs the permission once more, to come back with its old log. So the
         permission is granted again here, and `_start_again` revokes it afterwards.
         """
-        observed = run.client.observe() if self.state.ran_wiped else None
-        if observed is not None and not self._why_gone(observed):
-            if self.state.stops_writes or tolerance_left(observed, self._target) < 0:
-                # No leader can be elected without the node's vote; the node lacks the barrier, so it cannot win.
-                self._start_node(run)
-            # The undo discards what the node acknowledged after the wipe, so the leader must accept the shorter log.
-            allow_revert(run, self._target)
-        else:
+        if not self.state.ran_wiped:
             disarm(run, self._target)
+            return
+        observed = run.client.observe()
+        if self._why_gone(observed):
+            disarm(run, self._target)
+            return
+        if self.state.stops_writes or tolerance_left(observed, self._target) < 0:
+            # No leader can be elected without the node's vote; the node lacks the barrier, so it cannot win.
+            self._start_node(run)
+        # The undo discards what the node acknowledged after the wipe, so the leader must accept the shorter log.
+        allow_revert(run, self._target)
 
     # -- the wipe ----------------------------------------------------------------------------------
 
@@ -519,7 +535,7 @@ class Rejoin(Rebuild):
         may_wipe = not any(one.verdict.refuses for one in wipe_rules(run.client.observe(), self._target))
         wipe.take_back(run, self.state, self._target, self._driver(run), may_wipe=may_wipe)
 
-    # -- after it ----------------------------------------------------------------------------------
+    # -- after the wipe ----------------------------------------------------------------------------
 
     def _start(self, run: Run) -> str:
         self.state.ran_wiped = True  # saved before the start, because an undo cannot tell later whether the node ran
@@ -599,8 +615,11 @@ def _retired_before(session: Session, status: NodeStatus | None) -> list[str] | 
     if not isinstance(listing, RetiredList):
         return None
     names = [one.name for one in listing.items]
-    # This run continues the node's last wipe, so that wipe's data does not count as earlier data.
-    return names[:-1] if status.recovering is not None and status.last_log is None else names
+    is_empty_since_wipe = status.recovering is not None and status.last_log is None
+    if is_empty_since_wipe:
+        # This run continues the node's last wipe, so that wipe's data does not count as earlier data.
+        return names[:-1]
+    return names
 
 
 def with_own_driver(session: Session, params: RejoinParams, progress: RunProgress) -> RunProgress:

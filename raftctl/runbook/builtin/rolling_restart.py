@@ -80,7 +80,8 @@ class RestartState(State, kw_only=True):
         With fewer than three voters, stopping any voter loses the quorum. That is accepted, unless the plan was
         made for a cluster that would keep its quorum.
         """
-        is_planned = len(observed.membership.voters) < 3 and self.stops_writes is not False
+        plan_keeps_quorum = self.stops_writes is False  # None means that the journal does not say
+        is_planned = len(observed.membership.voters) < 3 and not plan_keeps_quorum
         return quorum_stays(observed, node, planned=is_planned)
 
 
@@ -186,19 +187,25 @@ class RollingRestart(Runbook):
             wait_until_healthy(run, self.params.timeout_s)
 
     def _restart(self, run: Run, *, node: int) -> str:
+        """Restart a node, unless it already runs with a new engine run, as it may when this run is resumed."""
         before = self.state.engine_runs.get(node)
         current = status_if_up(run.client, node)
         if before is None:
             before = self.state.engine_runs[node] = run.client.status(node).engine_run
             run.save()
-        if current is not None and not current.stopped and current.engine_run == before:
+        is_down = current is None or current.stopped
+        has_old_engine_run = current is not None and current.engine_run == before
+        if has_old_engine_run and not is_down:
             self._hand_over(run, node)
-        # A node with a new engine run is left alone, because an earlier process of this run has restarted it.
-        if current is None or current.stopped or current.engine_run == before:
+        if has_old_engine_run or is_down:
             driver = self._driver(run, node)
             driver.stop()
             driver.start()
         observed = wait_until_healthy(run, self.params.timeout_s)
+        return self._check_restarted(observed, node, before)
+
+    def _check_restarted(self, observed: Observation, node: int, before: EngineRun) -> str:
+        """Check that the node was restarted since the engine run `before`, with its new settings. Return the step's result."""
         status = observed.status(node)
         if status is None or status.engine_run == before:
             raise CtlError("not_observed", f"node {node} is running, but was not restarted")
