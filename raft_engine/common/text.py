@@ -1,7 +1,8 @@
 """Text files as editors save them: with a byte-order mark, in UTF-16, with any line ending.
 
 Any unambiguous encoding is accepted. For other code pages the error names the position and the
-remedy. `printable` makes foreign text safe for terminals and logs.
+remedy. `printable` makes foreign text safe for terminals and logs, and `parse_toml` explains the mistakes
+that come from pasting TOML.
 """
 
 from __future__ import annotations
@@ -93,12 +94,12 @@ def parse_toml(text: str, name: str) -> dict[str, Any]:
         return tomli.loads(text)
     except tomli.TOMLDecodeError as error:
         lines = text.split("\n")
-        changed = _typographic(lines, getattr(error, "lineno", 0))
+        complaint = _typographic(lines, getattr(error, "lineno", 0))
         fence = next((number for number, line in enumerate(lines, start=1) if line.lstrip().startswith("```")), 0)
         if fence:
             raise UnreadableTextError(f"{name} has a Markdown fence in line {fence}", "remove the lines with ```") from error
-        if changed:
-            raise UnreadableTextError(f"{name} {changed}", "write plain characters: \" ' - and a space") from error
+        if complaint:
+            raise UnreadableTextError(f"{name} {complaint}", "write plain characters: \" ' - and a space") from error
         is_repeated = re.match("Cannot (declare|overwrite)", str(error)) is not None
         hint = "a table or key may appear only once, so merge it with the earlier one" if is_repeated else ""
         raise UnreadableTextError(f"{name} is not TOML: {error}", hint) from error

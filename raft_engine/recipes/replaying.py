@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from collections.abc import Set as AbstractSet
 
 from raft_engine.recipes.calls import OTHER_VERSION, UnknownCall
 from raft_engine.recipes.codec import ExactCall, Neutral
@@ -53,21 +54,33 @@ class Replay:
             raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
         writer = state.programs.by_id.get(call.program, own)  # the program of the member that wrote the entry
         self._check_local(call, writer)
+        # These are the writer's attributes that this version lacks, unless they are set aside anyway or are local here.
         lacking = writer.missing_in(own).difference(call.without, self._local)
         if lacking and call.name in writer.changes:
-            indirect = [name for command, name in writer.indirect if command == call.name]
-            # If a snapshot had an attribute of `held`, some command uses it, and that may be this one.
-            stored = state.foreign.keys() & (writer.held or ())
-            lost = lacking & {*writer.changes[call.name], *indirect, *stored}
-            if lost and state.version >= TRACKED:
-                raise MissingAttribute(
-                    f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
-                    "every node needs a snapshot after the last change to that attribute, so retire it in two deploys, "
-                    "or call prepare_deploy() if you roll back (docs/classes.md); "
-                    f"{OTHER_VERSION}"
-                )
-            self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
+            self._check_lacking(call, index, writer, lacking)
+        # Set aside the attributes that the writer lacked, and those that the entry names as lacking on another member.
         return own.missing_in(writer).union(own.all_attributes.intersection(call.without))
+
+    def _check_lacking(self, call: ExactCall, index: int, writer: Program, lacking: AbstractSet[str]) -> None:
+        """Stop this node if the command may change one of the attributes that are `lacking` here, and otherwise warn.
+
+        A cluster whose version is below `TRACKED` gets only the warning in both cases.
+        """
+        state = self._state
+        changed_directly = writer.changes[call.name]
+        changed_in_helpers = [name for command, name in writer.indirect if command == call.name]
+        # `held` lists attributes that no command is known to use. If one of them has come here in a snapshot,
+        # some command does use it, and that may be this one.
+        possibly_changed = state.foreign.keys() & (writer.held or ())
+        lost = lacking & {*changed_directly, *changed_in_helpers, *possibly_changed}
+        if lost and state.version >= TRACKED:
+            raise MissingAttribute(
+                f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
+                "every node needs a snapshot after the last change to that attribute, so retire it in two deploys, "
+                "or call prepare_deploy() if you roll back (docs/classes.md); "
+                f"{OTHER_VERSION}"
+            )
+        self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
 
     def _check_local(self, call: ExactCall, writer: Program) -> None:
         """Stop this node if the command would fail only here, for lack of an attribute.

@@ -29,7 +29,7 @@ from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.config import Config
 from raft_engine.core.commands import SendSnapshotChunk
@@ -68,6 +68,13 @@ class _Shipment:
     is_reading: bool = False
 
 
+class _Pause(NamedTuple):
+    """A time after a failed attempt, in which a target gets no data."""
+
+    ends_at: Millis
+    next_length_ms: Millis
+
+
 @dataclass(eq=False, repr=False, kw_only=True)
 class Shipments:
     """Executes `SendSnapshotChunk`, with at most one shipment for each target. Used on the event
@@ -89,10 +96,8 @@ class Shipments:
         self._opening: set[PeerId] = set()
         self._asked: dict[PeerId, int] = {}
         """For each target, the session in which the target was asked which file format it accepts."""
-        self._pauses: dict[PeerId, tuple[Millis, Millis]] = {}
-        """For each target whose last attempt has failed, the end of its pause and the length of its
-        next pause.
-        """
+        self._pauses: dict[PeerId, _Pause] = {}
+        """The latest pause of each target whose last attempt has failed."""
         self._held: set[HeldSnapshot] = set()
         """All held snapshots, including those that are being passed to or from a thread."""
 
@@ -109,16 +114,7 @@ class Shipments:
         shipment = self._open.get(target)
         pace = self._paces.setdefault(target, Pace(self.config))
         if shipment is not None and shipment.meta == meta:
-            if shipment.command is None or shipment.command.session != command.session:
-                shipment.sent_upto = 0
-            shipment.sent_upto = max(shipment.sent_upto, command.offset)
-            shipment.command = command
-            shipment.used_at = self.clock()
-            if not command.first_byte_only:
-                chunk_bytes, chunks = pace.next_window()
-                self._send_ahead(shipment, pace, chunk_bytes, chunks)
-            elif not shipment.is_reading:
-                self._send_first_byte(command, shipment.held.read)
+            self._continue_shipment(shipment, command, pace)
         elif self._is_paused(target):
             self._send(command, pace, command.offset, b"")  # the target still hears from its leader
         elif meta.is_point:
@@ -129,6 +125,19 @@ class Shipments:
         else:
             read = partial(self.snapshots.read_chunk, meta, command.offset, pace.next_chunk_bytes())
             self._read(command, read, partial(self._send, command, pace, command.offset))
+
+    def _continue_shipment(self, shipment: _Shipment, command: SendSnapshotChunk, pace: Pace) -> None:
+        """Note how far the target has acknowledged a shipment, and send what follows."""
+        if shipment.command is None or shipment.command.session != command.session:
+            shipment.sent_upto = 0  # a new session starts at its own offset, whatever was sent before
+        shipment.sent_upto = max(shipment.sent_upto, command.offset)
+        shipment.command = command
+        shipment.used_at = self.clock()
+        if not command.first_byte_only:
+            chunk_bytes, chunks = pace.next_window()
+            self._send_ahead(shipment, pace, chunk_bytes, chunks)
+        elif not shipment.is_reading:
+            self._send_first_byte(command, shipment.held.read)
 
     def _send_first_byte(self, command: SendSnapshotChunk, read: Callable[[int, int], bytes]) -> None:
         """Repeat the first byte of an overdue chunk. The pace still times the chunk itself."""
@@ -206,9 +215,7 @@ class Shipments:
             self._release(target)
         elif self._asked.get(target) == response.session and target not in self._opening:
             del self._asked[target]
-            self._release(target)
-            self._opening.add(target)
-            self.threads.run(partial(self._hold, target, response.takes), partial(self._opened, target))
+            self._begin_opening(target, response.takes)
         elif shipment is None:  # the target was sent a stored full snapshot
             if response.rejected and target not in self._opening and not self._is_paused(target):
                 self._note_rejection(target, response.rejected)
@@ -220,19 +227,26 @@ class Shipments:
             # version.
             self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
 
+    def _begin_opening(self, target: PeerId, takes: str) -> None:
+        """Release the target's shipment, if it has one, and prepare a new one in a thread."""
+        self._release(target)
+        self._opening.add(target)
+        self.threads.run(partial(self._hold, target, takes), partial(self._opened, target))
+
     def _note_rejection(self, target: PeerId, reason: str) -> None:
         logger.warning("%s has rejected the snapshot: %s", target, reason)
         self._pause(target)
 
     def _pause(self, target: PeerId) -> None:
         """Pause the transfers to a target after a failure. The first pause has the length 0."""
-        _, pause_ms = self._pauses.get(target, (0.0, 0.0))
+        previous = self._pauses.get(target)
+        pause_ms = 0.0 if previous is None else previous.next_length_ms
         shortest_ms, longest_ms = PAUSE_MS
         next_pause_ms = min(max(2 * pause_ms, shortest_ms), longest_ms)
-        self._pauses[target] = (self.clock() + pause_ms, next_pause_ms)
+        self._pauses[target] = _Pause(ends_at=self.clock() + pause_ms, next_length_ms=next_pause_ms)
 
     def _is_paused(self, target: PeerId) -> bool:
-        return target in self._pauses and self.clock() < self._pauses[target][0]
+        return target in self._pauses and self.clock() < self._pauses[target].ends_at
 
     def expire(self) -> None:
         """Release the shipments that the core no longer sends."""

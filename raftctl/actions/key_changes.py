@@ -173,27 +173,27 @@ class KeyWriter:
         Raises:
             CtlError: As in `apply`.
         """
-        planned_keys = (change.key for change in planned)
-        candidate: bytes | None = b""
-
-        def count_kept(kept: Iterable[bytes]) -> None:
-            """Count each key as `raced` if it is in the plan, and otherwise as `created`.
-
-            The plan and the kept keys are both sorted, so `candidate` passes through the plan only once.
-            """
-            nonlocal candidate
-            for key in kept:
-                while candidate is not None and candidate < key:
-                    candidate = next(planned_keys, None)
-                if candidate == key:
-                    self.raced.add(key)
-                else:
-                    self.created.add(key)
-
-        steps = map(count_kept, self._deletions(prefix, upto_revision))  # lazy: `_carry_out` drives the deletions
+        steps = self._delete_and_count(prefix, upto_revision, (change.key for change in planned))
         self._carry_out(steps, planned, command, "deleted")
         if self._has_lost_reply:  # the keys of that request are gone too, but no reply has counted them
             self.deleted = planned.count - self.raced.count
+
+    def _delete_and_count(self, prefix: bytes, upto_revision: int, planned_keys: Iterator[bytes]) -> Iterator[None]:
+        """Delete one part of a prefix in each step, and count the keys that were too new to be deleted.
+
+        Such a key is `raced` if it is in the plan, and otherwise `created`. The plan and these keys are both
+        sorted, so one pass through the plan is enough.
+        """
+        planned_key: bytes | None = b""  # None once the plan has ended
+        for kept in self._deletions(prefix, upto_revision):
+            for key in kept:
+                while planned_key is not None and planned_key < key:
+                    planned_key = next(planned_keys, None)
+                if planned_key == key:
+                    self.raced.add(key)
+                else:
+                    self.created.add(key)
+            yield
 
     def _deletions(self, prefix: bytes, upto_revision: int) -> Iterator[list[bytes]]:
         """Delete a prefix part by part, and yield the keys of each part that are too new."""
@@ -271,12 +271,12 @@ class KeyWriter:
         try:
             until_decided(self._session, partial(send, request_id=request_id))
         except CtlError as error:
-            is_too_large = error.code == "too_large" and len(batch) > 1
-            if error.code != "precondition_failed" and not is_too_large:
-                raise
-            if len(batch) == 1:
+            if error.code == "precondition_failed" and len(batch) == 1:
                 self.raced.add(change.key)
                 return
+            may_split = len(batch) > 1 and error.code in {"precondition_failed", "too_large"}
+            if not may_split:
+                raise
             middle = len(batch) // 2
             self._write(batch[:middle])
             self._write(batch[middle:])

@@ -117,8 +117,7 @@ class Search:
 
     def next(self, first: str) -> Reply | CtlError | None:
         """Return another reply, or None when the search should end. `first` is the node that answered before the search."""
-        tries_max = _TRIES_PER_NODE * max(self._nodes, len(self._met)) if self.is_balancer else 0
-        if self._time.is_over or self.tries >= max(tries_max, _SAME_NODE_MAX):
+        if self._time.is_over or self.tries >= self._tries_max():
             return None
         self.tries += 1
         try:
@@ -128,3 +127,9 @@ class Search:
         self._met |= {first, reply.headers.get("x-raft-node", first)}
         self.is_balancer |= len(self._met) > 1
         return reply
+
+    def _tries_max(self) -> int:
+        if not self.is_balancer:
+            return _SAME_NODE_MAX
+        nodes = max(self._nodes, len(self._met))
+        return max(_TRIES_PER_NODE * nodes, _SAME_NODE_MAX)

@@ -105,6 +105,7 @@ _FLAG_TYPES: Final = typing.get_type_hints(Flags)
 
 
 def _flags(*, tls_key: Path | None, **options: Any) -> Flags:
+    """Return the values of the common options as `Flags`. `tls_key` is the parameter of `--key`."""
     return Flags(key=tls_key, **{name: value for name, value in options.items() if value is not None})
 
 
@@ -147,32 +148,37 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
     apply to the subcommand, and the group's own options are refused.
     """
 
-    declared = list(inspect.signature(function, eval_str=True).parameters.values())[1:]  # without `session`
-    node_parameters = [one for one in declared if _names_node(_declaration(one))]
+    parameters = list(inspect.signature(function, eval_str=True).parameters.values())[1:]  # without `session`
+    node_parameters = [one for one in parameters if _names_node(_declaration(one))]
 
     def command(typer_context: typer.Context, **options: Any) -> None:
-        common = {name: options.pop(name) for name in COMMON_NAMES}
+        common_values = {name: options.pop(name) for name in COMMON_NAMES}
         run: Invocation = typer_context.find_root().obj
-        run.begin(_flags(**common))
+        run.begin(_flags(**common_values))
         node_in_other_form = options.pop(_OTHER_FORM, None)
         if node_in_other_form and node_in_other_form != options[node_parameters[0].name]:
             raise usage("the node is named twice", "give it either as NODE or with --node")
         if typer_context.invoked_subcommand is None:
             run.session.changes.typed = _as_typed(typer_context, path, options, run.session.flags)
             run.call(path, function, options)
-            return
-        given = [name for name in options if str(typer_context.get_parameter_source(name)).endswith("COMMANDLINE")]
-        if given:
-            called = typer_context.invoked_subcommand
-            raise usage(f"--{given[0]} is not an option of {called}", see(f"{path} {called}", help=True))
+        else:
+            _refuse_group_options(typer_context, path, options)
 
     command.__dict__["raftctl_function"] = function
-    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in declared]
+    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
     if len(node_parameters) == 1:
         may_be_argument = not subcommands(path) and not any(map(_is_argument, own))
         own += _other_form(node_parameters[0], may_be_argument=may_be_argument)
     common = [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON]
     return _with_signature(command, [_CONTEXT, *own, *common], function)
+
+
+def _refuse_group_options(ctx: typer.Context, path: str, options: Mapping[str, Any]) -> None:
+    """Raise a usage error if one of a group's own options was typed before a subcommand."""
+    given = [name for name in options if str(ctx.get_parameter_source(name)).endswith("COMMANDLINE")]
+    if given:
+        called = ctx.invoked_subcommand
+        raise usage(f"--{given[0]} is not an option of {called}", see(f"{path} {called}", help=True))
 
 
 def _names_node(declared: Any) -> bool:

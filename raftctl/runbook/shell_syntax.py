@@ -28,6 +28,7 @@ _WITH_SHELL: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish
 JOINS_WORDS: Final = frozenset({"ssh", "autossh", "pdsh", "clush"})
 """Programs that send all following words, including operators, to the shell of another machine."""
 _DOUBLED: Final = re.compile(r"\{\{-?\s*(\.[^{}]*|[A-Za-z][A-Za-z0-9_-]*)\s*-?\}\}")
+"""A name in doubled braces, as in a Go template: `{{.State}}` or `{{ node }}`."""
 _SHELL_HINT: Final = "wrap the whole command in sh -c '…', or for another machine in ssh HOST '…'"
 
 
@@ -80,20 +81,31 @@ def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[
     """Yield a warning for each part of a command that may be meant for a shell or a template.
 
     Args:
-        names: the known placeholders.
+        names: The known placeholders.
     """
     words = _WORD.findall(template)
     shell_words = [word for word in _local(words) if _OPERATOR.fullmatch(word) or _ends_command(word)]
-    if not _WITH_SHELL & {word.rpartition("/")[2] for word in words}:
-        shell_words += [word for word in words if _EXPANSION.search(_SINGLE_QUOTED.sub("", word.replace("\\$", "")))]
+    has_shell = any(word.rpartition("/")[2] in _WITH_SHELL for word in words)
+    if not has_shell:
+        shell_words += [word for word in words if _has_expansion(word)]
     if shell_words:
         yield f"{where}: {shell_words[0]} is passed as an argument, as there is no shell; if you want that, put it in single quotes"
-    if "\n" in _WORD.sub("", template.strip()):
+    between_words = _WORD.sub("", template.strip())
+    if "\n" in between_words:
         yield f"{where}: all lines are run as one command; if you want that, write it on one line"
     for doubled in _DOUBLED.finditer(template):
         word = doubled[1].strip()
         if word.startswith(".") or word in names:
-            yield f"{where}: {doubled[0]} becomes {{{word}}}, as a doubled brace stands for one; to keep both, write {{{{{doubled[0]}}}}}"
+            single = "{" + word + "}"
+            escaped = "{{" + doubled[0] + "}}"
+            yield f"{where}: {doubled[0]} becomes {single}, as a doubled brace stands for one; to keep both, write {escaped}"
+
+
+def _has_expansion(word: str) -> bool:
+    """Return whether a shell would expand a `$` or a backquote in a word. Single quotes prevent that."""
+    without_escaped_dollars = word.replace("\\$", "")
+    outside_quotes = _SINGLE_QUOTED.sub("", without_escaped_dollars)
+    return _EXPANSION.search(outside_quotes) is not None
 
 
 def _local(words: list[str]) -> Iterator[str]:

@@ -122,7 +122,10 @@ def _current_record(request: Request, service: Service) -> Record:
 
 
 def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack) -> Changes:
-    """Return the report and the ordered changes for a request. Only new software is built already."""
+    """Return the report and the ordered changes for a request.
+
+    No change is made yet, except that new software is built.
+    """
     changes = Changes()
     report = changes.report
     present = present_settings()
@@ -130,31 +133,30 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     _put_user(changes)
     first_write = len(changes.actions)  # the record belongs to the service's user, so it cannot be written earlier
 
-    written, after = plan_settings(request, record, service, software, present, changes)
+    new_settings, after = plan_settings(request, record, service, software, present, changes)
     credentials_before, credentials_after = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.revoked]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
         _check_addresses(report.settings)
 
+    # A node that the cluster does not have may run only if it has no data.
     may_run = not report.problems and (request.is_member or not report.has_data)
     report.starts = may_run and service.is_to_start(request)
     is_upgrade = current_environment() != software.wanted.resolve()
     switches = _put_software(request, record, software, changes, is_upgrade=is_upgrade)
 
-    # If the running node becomes outdated, remember that, and what a rollback would put back.
-    needing_restart = [name for name in differing(present, written) if not name.startswith(RELOADED)]
+    changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
+    needing_restart = [name for name in changed_values if not name.startswith(RELOADED)]
     if needing_restart or (switches and is_upgrade):
+        # The running process becomes outdated. Remember which process that is, and what a rollback would put back.
         previous = previous_of(record, present, needing_restart) if request.keeps_previous and present else None
         after = replace(after, outdated=service.invocation, previous=previous)
     is_outdated = is_upgrade or bool(report.at_restart) or after.outdated == service.invocation
     report.needs_restart = service.is_running and is_outdated
 
     after = replace(after, credentials=credentials_after, is_complete=True)
-    writing = {name: written.get(name) for name in differing(present, written)}
-    meanwhile = replace(
-        after, sent=record.sent, pending=record.pending, writing=writing, credentials=credentials_before, is_complete=False
-    )
+    meanwhile = _unfinished_record(record, after, changed_values, credentials_before)
     _put_record(meanwhile, after, service, changes, first_write)
 
     if report.starts:
@@ -163,6 +165,21 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
         changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
     put_timers(request, changes)
     return changes
+
+
+def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
+    """Return the record that the machine has while the changes are made, and keeps if the installation is killed.
+
+    It already says what a rollback would put back, but does not claim the new settings and credentials yet.
+    """
+    return replace(
+        after,
+        sent=before.sent,
+        pending=before.pending,
+        writing=changed_values,
+        credentials=credentials_before,
+        is_complete=False,
+    )
 
 
 def _put_user(changes: Changes) -> None:

@@ -78,14 +78,15 @@ def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     """
     report = changes.report
     present = current_environment()
-    why = why_broken(present) if present and not request.is_tried else ""
-    report.is_broken = bool(why)
+    breakage = why_broken(present) if present and not request.is_tried else ""
+    report.is_broken = bool(breakage)
+    working = None if report.is_broken else present
     try:
-        software = _installed(request, None if why else present) or _new(request, changes, cleanup)
+        software = _installed(request, working) or _new(request, changes, cleanup)
     except InstallError as error:
-        if present is None or not why:
+        if present is None or not breakage:
             raise
-        report.problems.append(f"the software in {present} does not start ({why}); {error}")
+        report.problems.append(f"the software in {present} does not start ({breakage}); {error}")
         software = Software(present, present, starts=False)
     report.version = version_in(software.built)
     if software.starts and not (software.built / _SHIPPED_UNITS / SERVICE_UNIT).exists():
@@ -162,7 +163,10 @@ def _build(environment: Path, request: Request) -> None:
         (wheels / name).write_bytes(base64.b64decode(content))
     options = ["--no-compile"] if request.dry_run else []
     options += ["--no-cache-dir", "--disable-pip-version-check", "--retries=1"]
-    source = ["--no-index", f"--find-links={wheels}", "raftctl"] if len(request.wheels) > 1 else map(str, wheels.iterdir())
+    if len(request.wheels) > 1:
+        source = ["--no-index", f"--find-links={wheels}", "raftctl"]
+    else:  # a single wheel gets its dependencies from a package index
+        source = [str(wheel) for wheel in wheels.iterdir()]
     try:
         run(environment / "bin/python", "-I", pip / "pip", "install", *options, *source)
     except InstallError as error:
@@ -180,7 +184,8 @@ def _build(environment: Path, request: Request) -> None:
 
 def require_space(path: Path, needed: int) -> None:
     """Refuse to go on unless the file system of `path` has this many free bytes."""
-    free = shutil.disk_usage(next(filter(Path.exists, (path, *path.parents)))).free
+    nearest_existing = next(filter(Path.exists, (path, *path.parents)))
+    free = shutil.disk_usage(nearest_existing).free
     if free < needed:
         raise InstallError(f"{path} has {free // 10**6} MB free, but needs {needed // 10**6} MB; free some space there")
 

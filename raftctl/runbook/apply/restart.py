@@ -43,7 +43,7 @@ class Restart:
 
     @property
     def step(self) -> Step:
-        return msgspec.structs.replace(self.plain, do=self._do, undo=self._undo, undo_rules=self._may_stop)
+        return msgspec.structs.replace(self.plain, do=self._do, undo=self._undo, undo_rules=self._rollback_rules)
 
     @property
     def _node(self) -> int:
@@ -73,10 +73,12 @@ class Restart:
         """Return the node's own error, or "" if the node is back or has logged none."""
         with suppress(CtlError):
             if not takes_part(self._observe(run), self._node):
-                return printable(self._send(run, replace(self.request, rolls_back=True, dry_run=True)).failure)
+                # The dry run of a rollback changes nothing, and reports the error in the node's log.
+                inquiry = replace(self.request, rolls_back=True, dry_run=True)
+                return printable(self._send(run, inquiry).failure)
         return ""
 
-    def _may_stop(self, run: Run, observed: Observation) -> list[Finding]:
+    def _rollback_rules(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the rollback, which stops only a node that has not come back."""
         if self.plain.name in run.progress.done or takes_part(observed, self._node):
             return []
@@ -86,8 +88,9 @@ class Restart:
     def _undo(self, run: Run) -> None:
         """Leave the node running. If it has come back, it keeps the change."""
         if self.plain.name in run.progress.done:
-            with suppress(CtlError):  # if this fails, the next run confirms the change
-                self._send(run, replace(self.request, is_up=True, approved=None))  # confirms that the change works
+            # `is_up` tells the machine that the change works, so it forgets the previous software and settings.
+            with suppress(CtlError):  # if this fails, the next run tells it
+                self._send(run, replace(self.request, is_up=True, approved=None))
             run.note(f"node {self._node} has come back, and keeps the change")
         else:
             self._put_back(run)
@@ -97,7 +100,7 @@ class Restart:
     def _put_back(self, run: Run) -> None:
         observed = self._observe(run)
         # The machine acts on this observation, so the rules must hold for the same one.
-        if failed := [str(one) for one in self._may_stop(run, observed) if one.verdict.refuses]:
+        if failed := [str(one) for one in self._rollback_rules(run, observed) if one.verdict.refuses]:
             raise CtlError("refused", "; ".join(failed))
         report = self._send(run, replace(self.request, rolls_back=True, is_up=takes_part(observed, self._node)))
         for change in report.changes:

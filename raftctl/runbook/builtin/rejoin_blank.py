@@ -96,6 +96,7 @@ class RejoinBlank(Rebuild):
         node = self._target
         status = observed.status(node)
         starts = status is None and self.params.driver != "http"
+        # A node that is down cannot show what its directory holds, so the plan allows for an older copy.
         retires = starts or (status is not None and must_retire(observed, status))
         notes: list[Hint] = []
         if has_lost_vote(observed, node):
@@ -184,6 +185,10 @@ class RejoinBlank(Rebuild):
         return f"node {self._target} answers"
 
     def _rules(self, run: Run, observed: Observation) -> list[Finding]:
+        """Return the rules of the plan again.
+
+        The node may be down only until the step `start` is done, and may have an older copy only until `retire` is done.
+        """
         done = run.progress.done
         state = self.state
         starts = state.starts and "start" not in done
@@ -197,8 +202,10 @@ class RejoinBlank(Rebuild):
             is_asked=not state.is_chosen,
             discards=self.params.discards,
         )
-        # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.
-        return [one for one in findings if not (retires and one.rule == "no-lock")]
+        if retires:
+            # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.
+            return [one for one in findings if one.rule != "no-lock"]
+        return findings
 
     def _retire(self, run: Run) -> str:
         node = self._target
@@ -323,6 +330,7 @@ class RejoinBlank(Rebuild):
     # -- the receipt -------------------------------------------------------------------------------
 
     def receipt(self, run: Run) -> Facts:
+        # `old_lives` is the name under which `old_incarnations` is stored. The receipt has both names.
         kept = ("incarnation", "old_lives", "driver", "source_check", "allowed_again", "catch_up", "proof")
         facts = facts_of(run.state)
         return {name: facts[name] for name in kept} | {"old_incarnations": self.state.old_incarnations, "blank": True}

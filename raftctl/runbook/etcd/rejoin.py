@@ -174,7 +174,7 @@ class EtcdRejoin(Runbook):
                 name="stop",
                 title=f"Stop node {node}",
                 precheck=self._try_machine,
-                rules=lambda run, observed: [self._is_same(run), quorum_stays(observed, node)],
+                rules=lambda run, observed: [self._not_rebuilt(run), quorum_stays(observed, node)],
                 do=self._stop,
                 undo=self._start_again,
                 driver=driver,
@@ -189,13 +189,13 @@ class EtcdRejoin(Runbook):
             Step(
                 name="wipe",
                 title=f"Empty the data directory of node {node}",
-                rules=self._to_wipe,
+                rules=self._rules_to_wipe,
                 precheck=lambda run: check_source(run, node),
                 do=self._wipe,
                 driver=driver,
             ),
             Step(name="add", title=f"Add node {node} again", do=lambda run: membership.add_new(run, state)),
-            Step(name="start", title=f"Start node {node}", rules=self._to_wipe, do=self._start, driver=driver),
+            Step(name="start", title=f"Start node {node}", rules=self._rules_to_wipe, do=self._start, driver=driver),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             Step(name="prove", title="Compare the data of all members", do=self._prove),
         ]
@@ -208,10 +208,10 @@ class EtcdRejoin(Runbook):
     def _rules_to_remove(self, run: Run, observed: Observation) -> list[Finding]:
         return rules_to_remove(run, observed, self.state.is_old)
 
-    def _to_wipe(self, run: Run, _observed: Observation) -> list[Finding]:
-        return [self._is_same(run)]
+    def _rules_to_wipe(self, run: Run, _observed: Observation) -> list[Finding]:
+        return [self._not_rebuilt(run)]
 
-    def _is_same(self, run: Run) -> Finding:
+    def _not_rebuilt(self, run: Run) -> Finding:
         """Return the rule that no other run has rebuilt the member. Data from such a rebuild must be kept."""
         state = self.state
         members = run.session.etcd.listed_members().values()
@@ -298,36 +298,46 @@ class EtcdRejoin(Runbook):
         """
         driver = self._driver(run)
         state = self.state
-
-        def may_wipe() -> bool:
-            """Return whether the new member certainly has no data that must be kept.
-
-            A member publishes its name when it first reaches a quorum, so a nameless member has received
-            nothing. But without a leader, it may have voted in an election. It is then wiped only if a person
-            types its commands and no start has failed yet.
-            """
-            has_leader = run.client.observe(full_timeout_for=ALL_NODES).leader is not None
-            is_nameless = bool(number_of(run, lambda member: state.is_new(member) and not member.name))
-            return is_nameless and (has_leader or (driver.machine.is_typed and not state.start_failed))
-
         if driver.machine.is_typed:
-            driver.try_typed()
-            state.retired = state.retired or time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime())
-            run.save()
-            if may_wipe():
-                request = f"go to {driver.machine}: stop it, empty its directory, and start it"
-                driver.act("stop wipe", request, retired=state.retired)
-            else:
-                driver.act("stop", f"go to {driver.machine}: stop it, and start it", retired=state.retired)
-        elif state.start_failed and not driver.machine.asks:
+            self._ask_to_stop_and_wipe(run, driver)
+            return
+        if driver.machine.asks:
+            return
+        if state.start_failed:
             driver.stop()
-            if may_wipe():
+            if self._may_wipe(run, driver):
                 driver.act("wipe", "")
             state.start_failed = False
             run.save()
-        elif not (driver.has_stopped or driver.machine.asks or driver.machine.listens()):
+        elif not driver.has_stopped and not driver.machine.listens():
             # The member is down already. But the start of a static pod needs the manifest, which the stop reports.
             driver.stop()
+
+    def _ask_to_stop_and_wipe(self, run: Run, driver: MemberDriver) -> None:
+        """Print the commands that a person types before the start: the stop, and the wipe if it is safe."""
+        state = self.state
+        driver.try_typed()
+        state.retired = state.retired or time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime())
+        run.save()
+        if self._may_wipe(run, driver):
+            request = f"go to {driver.machine}: stop it, empty its directory, and start it"
+            driver.act("stop wipe", request, retired=state.retired)
+        else:
+            driver.act("stop", f"go to {driver.machine}: stop it, and start it", retired=state.retired)
+
+    def _may_wipe(self, run: Run, driver: MemberDriver) -> bool:
+        """Return whether the new member certainly has no data that must be kept.
+
+        A member publishes its name when it first reaches a quorum, so a nameless member has received
+        nothing. But without a leader, it may have voted in an election. It is then wiped only if a person
+        types its commands and no start has failed yet.
+        """
+        state = self.state
+        has_leader = run.client.observe(full_timeout_for=ALL_NODES).leader is not None
+        is_nameless = bool(number_of(run, lambda member: state.is_new(member) and not member.name))
+        if not is_nameless:
+            return False
+        return has_leader or (driver.machine.is_typed and not state.start_failed)
 
     def _catch_up(self, run: Run) -> str:
         _node, lag = membership.catch_up(run, self.state, self.params)

@@ -177,22 +177,35 @@ class EtcdRestore(Runbook):
         return finding("latest-restore", successor is None, measured, "no later restore has changed the members", hint=hint)
 
     def _successor(self, run: Run) -> str | None:
-        """Describe a later restore that has changed the members. This run must then leave the members alone.
+        """Describe a later restore that has changed the members. This run must then leave the members alone."""
+        if (run_id := self._later_run(run)) is not None:
+            return f"run {run_id}"
+        if (cluster := self._third_cluster(run)) is not None:
+            return f"the restore that made cluster {cluster}"
+        return None
 
-        A restore from another machine has no journal here. Such a restore shows as a third cluster on a
-        majority of the members.
-        """
+    def _later_run(self, run: Run) -> str | None:
+        """Return the id of a later restore from this machine that has reached its step `stop`, and was not undone."""
         later = itertools.takewhile(lambda one: one.run_id != run.run_id, restores(self.state.cluster))
         for one in later:
             if one.outcome != "undone" and any(record.get("step") == "stop" for record in one.records):
-                return f"run {one.run_id}"
+                return one.run_id
+        return None
+
+    def _third_cluster(self, run: Run) -> str | None:
+        """Return the id of a cluster, neither the old nor the new one, for which a majority of the members has answered.
+
+        A restore from another machine has no journal here, so it shows only in this way.
+        """
         old_and_new = {self.state.old_id, self._cluster_id}
         strangers = self.state.strangers
         counts = Counter(
             cluster for node, cluster in self._sighted(run) if cluster not in old_and_new and node not in strangers
         )
         others = [cluster for cluster, count in counts.items() if count >= majority(len(self._nodes))]
-        return f"the restore that made cluster {others[0]}" if others and self.state.old_id else None
+        if not others or not self.state.old_id:  # if the old id is unknown, the other cluster may be the old one
+            return None
+        return others[0]
 
     # -- steps -------------------------------------------------------------------------------------
 
@@ -219,7 +232,7 @@ class EtcdRestore(Runbook):
         state = self.state
         snapshot = Path(params.file.path if params.file else state.backup or "")
         restored = params.etcdutl.revision_of(snapshot, run.poll)
-        options = ["--initial-cluster", self._members(), "--initial-cluster-token", state.token]
+        options = ["--initial-cluster", self._initial_cluster(), "--initial-cluster-token", state.token]
         if state.revision:
             options += ["--bump-revision", str(max(1, state.revision - restored)), "--mark-compacted"]
         if params.file and not params.file.has_hash:
@@ -297,7 +310,7 @@ class EtcdRestore(Runbook):
     def _start(self, run: Run) -> str:
         waiting = self._survey_members(run)
         driven = self._driven(run)
-        self.state.initial_cluster = self._members()  # a journal of version 0.3 lacks this field
+        self.state.initial_cluster = self._initial_cluster()  # a journal of version 0.3 lacks this field
         started = [node for node in waiting if node in driven]
         for node in started:
             if node not in self._loaded:
@@ -338,8 +351,8 @@ class EtcdRestore(Runbook):
         entry = settings.context
         if name is not None and entry is not None and settings.endpoints_are_of_context:
             kept = [url for url in settings.endpoints if url in urls or client.cluster_at(url) == cluster_id]
-            named = cluster_id if entry.cluster_id else None
-            followed = msgspec.structs.replace(entry, cluster_id=named)
+            pinned_id = cluster_id if entry.cluster_id else None  # a context without a cluster id does not get one
+            followed = msgspec.structs.replace(entry, cluster_id=pinned_id)
             if len(kept) < len(settings.endpoints):
                 followed = msgspec.structs.replace(followed, endpoints=tuple(kept or urls))
             if followed != entry:
@@ -398,12 +411,12 @@ class EtcdRestore(Runbook):
         loaded_by_hand, stopped_by_hand = self._changed_by_hand(run, answering)
         to_start = [node for node in (*touched, *stopped_by_hand) if node in ran]
 
-        members = self._members(*self.params.left_out.values())
+        old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
         phases: list[_Phase] = [
             (loaded, lambda node: self._driver(run, node).stop()),
             (loaded, lambda node: self._act(run, node, "restore")),
             (loaded_by_hand, lambda node: self._act(run, node, "stop restore", "stop it, and put its old data back")),
-            (to_start, lambda node: self._driver(run, node).start_as_before(members)),
+            (to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster)),
         ]
         failed = self._undo_in_phases(run, phases)
         state.back = [*state.back, *(node for node in touched if node not in failed)]
@@ -459,11 +472,12 @@ class EtcdRestore(Runbook):
     def _needs(self) -> Needs:
         return Needs(load_bytes=self.state.load_bytes)
 
-    def _members(self, *more: Member) -> str:
+    def _initial_cluster(self, *more: Member) -> str:
         """Return the value of --initial-cluster for the restored members and `more`."""
         return initial_cluster_of([*(self.params.members[node] for node in self._nodes), *more])
 
     def _act(self, run: Run, node: int, verbs: str, request: str = "") -> None:
+        """Let a member's driver carry out `verbs`, such as "stop load start". `request` words them for a person."""
         driver = self._driver(run, node)
         archive = _archives(run) / f"{node}.tar"
         driver.act(verbs, f"go to {driver.machine}: {request}", retired=self.state.retired, archive=archive)
@@ -481,10 +495,14 @@ class EtcdRestore(Runbook):
     def _await(
         self, run: Run, goal: str, nodes: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
     ) -> None:
-        """Wait until `nodes` have reached a goal. `missing` returns those that have not, and `goal` words it: "stopped".
+        """Wait until `nodes` have reached a goal.
 
-        While a person has to act, neither the time limit nor Ctrl-C undoes the run. `guarded` is as for
-        `Run.poll`.
+        While a person has to act, neither the time limit nor Ctrl-C undoes the run.
+
+        Args:
+            goal: The goal as it appears in the error message, such as "stopped".
+            missing: Returns the members that have not reached the goal yet.
+            guarded: As for `Run.poll`.
         """
         again = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded)
         driven = set(self._driven(run))
@@ -551,10 +569,10 @@ class EtcdRestore(Runbook):
         """
         clusters = self._clusters(run)
         self._note_serving(run, clusters)
-        left = [node for node in self._nodes if clusters.get(node) != self._cluster_id]
+        waiting = [node for node in self._nodes if clusters.get(node) != self._cluster_id]
         for node in started:
             self._driver(run, node).check_runs()
-            if node in left and node in clusters:
+            if node in waiting and node in clusters:
                 self._driver(run, node).stop_stranger(f"for the cluster {clusters[node]}, so its data was not replaced")
         self.state.returned = self._returned(run, clusters)
         run.save()
@@ -562,7 +580,7 @@ class EtcdRestore(Runbook):
         if rule.verdict.refuses and rule.rule not in run.overrides:
             message = f"{rule.measured}. Do not run any command that was printed earlier"
             raise CtlError(AWAITS_OPERATOR, message, hint=rule.hint, rule_ids=[rule.rule])
-        return left
+        return waiting
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         state = self.state
