@@ -28,6 +28,7 @@ milliseconds.
 """
 
 _sigterm_came: Final[list[int]] = []
+"""Not empty once SIGTERM has arrived."""
 
 
 def block_interrupts() -> None:

@@ -71,6 +71,7 @@ def add_confirm(command: argparse.ArgumentParser) -> None:
 
 
 def _log_id(text: str) -> LogId:
+    """Parse a log id such as T5-N1.1180. JSON is first rewritten in that form, so that both get the same checks."""
     with contextlib.suppress(msgspec.MsgspecError):
         log_id = msgspec.json.decode(text, type=EntryId)
         text = f"T{log_id.term}-N{log_id.node_id}.{log_id.index}"

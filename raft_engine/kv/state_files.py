@@ -55,7 +55,8 @@ class StateFiles:
         numbers = numbered_files(self.directory)
         newest = max(numbers.values(), default=1)
         unfinished = [self.directory / BUILDING_NAME, self.directory / CONVERTING_NAME]
-        for path in [*unfinished, *(path for path, number in numbers.items() if number < newest)]:
+        replaced = [path for path, number in numbers.items() if number < newest]
+        for path in unfinished + replaced:
             self.remove(path)
         for path in self.directory.glob(f"sending-*{COPY_SUFFIX}"):
             self.remove(path)

@@ -98,7 +98,8 @@ class Numbered(msgspec.Struct, frozen=True, gc=False):
 def read_blocks(connection: apsw.Connection, path: Path, start: bytes = b"", end: bytes | None = None) -> Iterator[Block]:
     """Yield the verified keys from `start` up to, but not including, `end`, in order.
 
-    The connection must be in a transaction.
+    The connection must be in a transaction. The SQLite extension reads whole blocks. If it is missing, or meets a
+    row that is altered or out of order, the remaining rows are read in Python, which also reports the damage.
 
     Raises:
         Damaged: The stored data is corrupt.
@@ -106,10 +107,10 @@ def read_blocks(connection: apsw.Connection, path: Path, start: bytes = b"", end
     """
     try:
         while (block := read_block(connection, start, end)) is not None:
-            if not block.row_count:
+            if not block.row_count:  # no keys are left
                 return
             yield block
-            start = block.last_key + b"\0"
+            start = block.last_key + b"\0"  # the smallest possible key after this block
         yield from pack_blocks(read_rows(connection, path, start, end))
     except ERRORS as error:
         raise_translated(error, "reading the state machine", path)

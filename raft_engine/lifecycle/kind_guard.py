@@ -76,17 +76,19 @@ class KindGuard:
         data_dir = self._data_dir
         is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
         self._is_unconfirmed = is_empty
-        log_kind = kind.mark if is_empty else check_kind(data_dir.path, kind)
-        if is_empty and kind is MachineKind.REPLICATED:
+        if is_empty:
+            log_kind = kind.mark
             # The first entry of a replicated class shows its kind. An earlier mark would keep the
             # store from a log that the class has received by mistake.
-            write_mark(data_dir.path, _NO_MARK)
-        elif log_kind == kind.mark:
-            write_mark(data_dir.path, kind.mark)
+            write_mark(data_dir.path, _NO_MARK if kind is MachineKind.REPLICATED else kind.mark)
+        else:
+            log_kind = check_kind(data_dir.path, kind)
+            if log_kind == kind.mark:
+                write_mark(data_dir.path, kind.mark)
         self.announced = _kind_to_announce(kind, log_kind)
 
     def why_refused(self, announced: str) -> str:
-        """Return why a peer that reports this kind is refused, or "" if it is accepted.
+        """Return why a peer that reports the kind `announced` is refused, or "" if it is accepted.
 
         A peer that reports the same kind also confirms the cluster's kind, which ends the check in
         `on_bad_command`.

@@ -70,7 +70,7 @@ class UploadedBackup:
         async with self._lock:
             identity = self._member.identity
             cluster_id = cluster_id_of(part.checksum, identity.incarnation)
-            if identity.cluster_id == cluster_id:
+            if identity.cluster_id == cluster_id:  # a repeated part of the backup that this cluster began with
                 return Received(part.size_bytes, cluster_id)
             if self._member.bootstrap_state is not BootstrapState.BLANK or identity.cluster_id:
                 anew = command_line("raft-engine new-cluster --config node.toml --from FILE")

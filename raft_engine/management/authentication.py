@@ -32,9 +32,9 @@ SECONDS_PER_GUESS: Final = 2.0
 """The interval between guesses, once the free guesses are used up."""
 REMEMBERED_S: Final = 3600.0
 NETWORKS_MAX: Final = 1024
-"""The networks whose wrong tokens are counted."""
+"""The most networks whose wrong tokens are counted."""
 TRIED_MAX: Final = 8192
-"""The pairs of an address and a token that are remembered: twice the number of connections."""
+"""The most pairs of an address and a token that are remembered: twice the number of connections."""
 
 
 class Caller(msgspec.Struct, frozen=True):
@@ -119,8 +119,9 @@ class Authentication:
         Raises:
             ProblemError: Too many wrong tokens came from this network.
         """
-        excess_s = self._guessing.get(network_of(client), 0.0) - self._now() - (FREE_GUESSES - 1) * SECONDS_PER_GUESS
-        if excess_s > 0:
+        # Each wrong guess takes `SECONDS_PER_GUESS` to be forgiven. The new guess must still be among the free ones.
+        until_forgiven_s = self._guessing.get(network_of(client), 0.0) - self._now()
+        if until_forgiven_s > (FREE_GUESSES - 1) * SECONDS_PER_GUESS:
             detail = f"too many wrong tokens came from {client or 'this address'}, so this token was not checked"
             raise ProblemError("too_many_attempts", detail)
 

@@ -6,6 +6,7 @@ other networks.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -47,22 +48,23 @@ class MountedApp:
         if self._home.is_current:
             await self._app(_below_root(scope), receive, send)
             return
-        here = Home()
+        # The endpoint runs on the engine's loop, but `receive` and `send` must run on the loop of the server.
+        server_loop = Home()
 
-        async def receive_here() -> Any:
+        # `Home.run` needs coroutines, whereas a server's `receive` and `send` may return any awaitable.
+        async def receive_coroutine() -> Any:
             return await receive()
 
-        async def send_here(message: Any) -> None:
+        async def send_coroutine(message: Any) -> None:
             await send(message)
 
-        # The application runs on the engine's loop, but the server's `receive` and `send` belong to this one.
-        await self._home.run(
-            lambda: self._app(
-                _below_root(scope),
-                lambda: here.run(receive_here),
-                lambda message: here.run(lambda: send_here(message)),
-            )
-        )
+        def receive_on_server_loop() -> Awaitable[Any]:
+            return server_loop.run(receive_coroutine)
+
+        def send_on_server_loop(message: Any) -> Awaitable[None]:
+            return server_loop.run(lambda: send_coroutine(message))
+
+        await self._home.run(lambda: self._app(_below_root(scope), receive_on_server_loop, send_on_server_loop))
 
     def _admits(self, scope: Scope) -> bool:
         if self._is_open or self._app.context.node.security.tokens:

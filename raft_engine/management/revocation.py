@@ -52,26 +52,28 @@ class OpenRequests:
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(CHECK_INTERVAL_S, self._check) if self._open else None
         for scope, send, task, begun in list(self._open.values()):
-            is_read = _changes_nothing(scope)
-            grace_s = CHECK_INTERVAL_S if is_read else CHANGE_GRACE_S
+            may_cancel = _changes_nothing(scope)
+            grace_s = CHECK_INTERVAL_S if may_cancel else CHANGE_GRACE_S
             if task is None or loop.time() - begun < grace_s:
                 continue
             problem = self._context.why_revoked(scope)
             if problem is None:
                 continue
             self.discard(scope)
-            state = state_of(scope)
-            if is_read:
-                state.revoked = problem
+            if may_cancel:
+                state_of(scope).revoked = problem
                 task.cancel()
             else:
-                detail = (
-                    f"the client lost access while the request waited: {problem.detail}; the request may still take effect"
-                )
-                unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
-                # The refusal must not end the change in the audit log. The handler will do that, with the real result.
-                without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
-                state.answering = loop.create_task(self._refuse(without_change, send, unknown))
+                self._answer_outcome_unknown(scope, send, problem)
+
+    def _answer_outcome_unknown(self, scope: Scope, send: Send, problem: ProblemError) -> None:
+        """Reply to the client of a change in place of the handler, which continues."""
+        state = state_of(scope)
+        detail = f"the client lost access while the request waited: {problem.detail}; the request may still take effect"
+        unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
+        # The refusal must not end the change in the audit log. The handler will do that, with the real result.
+        without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
+        state.answering = asyncio.get_running_loop().create_task(self._refuse(without_change, send, unknown))
 
 
 def _changes_nothing(scope: Scope) -> bool:

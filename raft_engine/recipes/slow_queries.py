@@ -24,7 +24,7 @@ from raft_engine.types.reply import Reply
 KEPT_S: Final = 10.0
 """How long the result of a slow query waits for the client's next attempt."""
 WAIT_S_MIN: Final = 0.1
-"""The time for a query whose attempt was used up by waiting for a quorum."""
+"""The least time that a query gets, even if waiting for a quorum has used up its attempt."""
 
 
 class SlowQueries:
@@ -56,10 +56,13 @@ class SlowQueries:
         await asyncio.wait([run], timeout=max(deadline - loop.time(), WAIT_S_MIN))
         if run.done():
             return run.result()
-        if not decision.acquire(blocking=False):  # the query has begun in this attempt
-            self._runs[data] = run
-            run.add_done_callback(lambda _: loop.call_later(KEPT_S, self._runs.pop, data, None))
-        elif self._runs.get(data) is not run:  # nor has it begun in an earlier attempt
+        # An earlier attempt's run has its own `decision`, so such a run is recognised by its place in `_runs`.
+        began_in_this_attempt = not decision.acquire(blocking=False)
+        began_earlier = self._runs.get(data) is run
+        if not began_in_this_attempt and not began_earlier:
             run.cancel()
             raise ProblemError("timed_out", "the query has not begun, because the state machine is busy")
+        if began_in_this_attempt:  # keep the run for the client's next attempt
+            self._runs[data] = run
+            run.add_done_callback(lambda _: loop.call_later(KEPT_S, self._runs.pop, data, None))
         raise ProblemError("still_running", "the query has begun, and has no result yet")

@@ -95,16 +95,21 @@ class Points:
         return applied, machine.hold_file()
 
     def receive(self, chunk: SnapshotChunk, progress: Callable[[float], None]) -> tuple[int, bool]:
-        """Store a part of a full snapshot or of a point's file. The result is the same as from
-        `SnapshotStorage.receive`. `progress` reports the progress of the check of a complete file.
+        """Store a part of a full snapshot or of a point's file.
+
+        Args:
+            progress: Receives the progress of the check that follows a file's last part.
+
+        Returns:
+            The number of bytes stored so far, and whether the snapshot is complete and verified.
         """
         meta = chunk.meta
         machine = self._state_machine
         if not meta.is_point:
             return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done)
         if not chunk.data or not self.file_format:
-            # An empty chunk asks which file format this node accepts, and `complete` adds the answer.
-            # A node that accepts none answers the same way.
+            # An empty chunk asks which file format this node accepts. The method `complete` adds that to the response.
+            # A node that accepts no format stores nothing either.
             return 0, False
         assert isinstance(machine, SendsFile)
         assert isinstance(self._snapshots, SnapshotFiles)

@@ -51,7 +51,11 @@ async def plan_last_snapshot(raft: Raft, machine: ServiceMachine) -> None:
 
 
 async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
-    """Store the state of an engine that has ended. A state that may be wrong must not replace a good snapshot."""
+    """Store the state of an engine that has ended.
+
+    A durable state machine only makes its own files durable. A state in memory gets a snapshot, if entries were applied
+    since the newest one. After a failure or damage nothing is stored, because the state may be wrong.
+    """
     newest = engine.snapshots.newest()
     position = engine.loop.apply_worker.position()
     if engine.loop.fatal or engine.loop.damage or position is None:
@@ -64,21 +68,41 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
     try:
         if isinstance(machine, DurableStateMachine):
             await in_thread(machine.make_durable)
-        elif applied > covered and machine.inner.applied() == BEFORE_LOG:  # new entries, and a state only in memory
+        elif applied > covered and _is_only_in_memory(machine):
             async with asyncio.timeout(LIMIT_S):
                 chunks = _unless_empty(machine, await _view(machine))
                 first = await in_thread(next, chunks, None)  # a generator may do all its work here
-            if isinstance(machine.inner, ServedMachine) and (reason := machine.inner._raft_why_log_is_safer()):  # noqa: SLF001 (a subclass may have any public name)
-                raise SnapshotDeferred(reason)  # noqa: TRY301 (one warning for all causes)
+            _check_snapshot_is_safe(machine)
             # This step is outside the timeout, and `_until` ends it from within. A thread that was
             # abandoned here could replace a file after another process has taken over the directory.
             await in_thread(engine.snapshots.build, applied, membership, _until(deadline, prefixed(first, chunks)))
     except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
-        logger.warning(
-            "the node stops without a new snapshot, so its next start applies entries again: %s (hint: %s)",
-            f"it took more than {LIMIT_S:g} s" if isinstance(error, TimeoutError) else error,
-            "the log keeps the entries; other code could give them other results, so take a snapshot before a deploy",
-        )
+        _warn_of_no_snapshot(error)
+
+
+def _is_only_in_memory(machine: ServiceMachine) -> bool:
+    """Return whether none of the application's state survives a restart, unless a snapshot is taken."""
+    return machine.inner.applied() == BEFORE_LOG
+
+
+def _check_snapshot_is_safe(machine: ServiceMachine) -> None:
+    """Check for the two cases in which the log is safer than a snapshot.
+
+    Raises:
+        SnapshotDeferred: The log is safer.
+    """
+    if isinstance(machine.inner, ServedMachine):
+        reason = machine.inner._raft_why_log_is_safer()  # noqa: SLF001 (a subclass may have any public name)
+        if reason:
+            raise SnapshotDeferred(reason)
+
+
+def _warn_of_no_snapshot(error: Exception) -> None:
+    logger.warning(
+        "the node stops without a new snapshot, so its next start applies entries again: %s (hint: %s)",
+        f"it took more than {LIMIT_S:g} s" if isinstance(error, TimeoutError) else error,
+        "the log keeps the entries; other code could give them other results, so take a snapshot before a deploy",
+    )
 
 
 async def _view(machine: StateMachine) -> Iterator[bytes]:

@@ -144,7 +144,8 @@ class Group(TyperGroup):
 def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None:
     """Write the commands of a group by panel.
 
-    Commands that are listed in one of `ways` get a summary. The other commands are written by name only.
+    Commands that are listed in one of `ways` get a summary. The remaining commands of `Listed.BY_NAME` follow each
+    panel in one line.
     """
     is_etcd = is_for_etcd(ctx)
     paths = _listed(ctx, *ways, Listed.ON_ETCD) if is_etcd else _listed(ctx, *ways)
@@ -172,7 +173,7 @@ def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[
     The common options would bury a command's own options, so they are offered only once a letter is typed.
     """
     path = _path(ctx)
-    foreign = _of_other_engine(command, path, is_etcd=_names_etcd(ctx))
+    foreign = _of_other_engine(command, path, is_etcd=_is_etcd_chosen(ctx))
     fitting = [item for item in items if item.value not in foreign]
     if incomplete in {"-", "--"} and path:
         own = _spellings(one for one in command.params if not _is_common(one))
@@ -215,16 +216,16 @@ def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
 
 
 def is_for_etcd(ctx: Any) -> bool:
-    """Whether help is asked for on an etcd cluster."""
+    """Whether the help describes etcd. It does if etcd was chosen, unless the command starts nodes of its own."""
     # Without an invocation, the documentation is being generated, and that describes raft_engine.
     if not isinstance(ctx.find_root().obj, Invocation):
         return False
     if has_own_nodes(_path(ctx)):
         return False
-    return _names_etcd(ctx)
+    return _is_etcd_chosen(ctx)
 
 
-def _names_etcd(ctx: Any) -> bool:
+def _is_etcd_chosen(ctx: Any) -> bool:
     """Whether the command line, or the current context, is for an etcd cluster."""
     words = ctx.meta.get(_WORDS, ())
     engine = _values_of(("--engine",), words)
@@ -269,10 +270,18 @@ def _write_text(ctx: Any, formatter: Any) -> bool:
 def _as_typed(piece: str) -> str:
     """Return an argument as people write it: `NODE` for `{NODE}`, `[NAME]` for `[[NAME]]`."""
     # Typer adds `...` to a repeatable argument, even if its metavar already has it.
-    bare = piece.removesuffix("...") if "..." in piece[:-3] else piece
-    while bare[:2] in {"[[", "{{"} or (bare[:1], bare[-1:]) == ("{", "}"):
+    has_own_dots = "..." in piece[:-3]
+    bare = piece.removesuffix("...") if has_own_dots else piece
+    while _has_extra_brackets(bare):
         bare = bare[1:-1]
     return bare
+
+
+def _has_extra_brackets(piece: str) -> bool:
+    """Return whether an argument stands in doubled brackets, or in braces."""
+    is_doubled = piece.startswith(("[[", "{{"))
+    is_in_braces = piece.startswith("{") and piece.endswith("}")
+    return is_doubled or is_in_braces
 
 
 def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
@@ -311,16 +320,24 @@ def _write_footer(ctx: Any, formatter: Any) -> None:
     example = example_of(path, on_etcd=is_for_etcd(ctx))
     lines = [f"Example: {example}"] if example else []
     if path:
-        uses = {} if path.startswith("explain ") or not example else COMMANDS[path].uses
-        lines += [f"{purpose}: raftctl {PREFERRED.get(path, path)} {arguments}" for purpose, arguments in uses.items()]
+        if example and not path.startswith("explain "):
+            lines += _further_uses(path)
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
+        formatter.write_paragraph()
     else:
         lines.append("More: raftctl help COMMAND | commands | options | exit-codes | json | cli")
         if is_for_etcd(ctx):
             lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
-    if path or len(lines) == 1:
-        formatter.write_paragraph()
+        # The program's own help fills the screen, so only a footer of one line leaves room for an empty line.
+        if len(lines) == 1:
+            formatter.write_paragraph()
     formatter.write("".join(f"{line}\n" for line in lines))
+
+
+def _further_uses(path: str) -> list[str]:
+    """Return the lines that follow a command's example, each with a purpose and its command line."""
+    command = PREFERRED.get(path, path)
+    return [f"{purpose}: raftctl {command} {arguments}" for purpose, arguments in COMMANDS[path].uses.items()]
 
 
 def topic_page(topic: str, root: Any, ctx: Any) -> str:

@@ -65,7 +65,7 @@ class EndpointSelector:
 
     def __init__(self, urls: Sequence[str], known: EndpointHistory, probe: Callable[[str], CtlError | None]) -> None:
         self.silent: dict[str, CtlError] = {}
-        """Endpoints that did not answer, and why."""
+        """Endpoints that did not answer during this request, and why. `EndpointHistory` outlasts the request."""
         self._left = list(urls)
         self._known = known
         self._asking = ParallelCalls(probe)
@@ -80,6 +80,7 @@ class EndpointSelector:
             if (chosen := self._take_ready()) is not None:
                 return chosen
             first = self._left[0]
+            # After any sign of trouble, waiting for the first endpoint alone would only lose time.
             if self.silent or first in self._known.unanswered:
                 self._probes_all = True
             if self._probes_all:
@@ -88,11 +89,16 @@ class EndpointSelector:
                     return None
             else:
                 self._probe([first])
-                self._probes_all = not self._await_probe(ALONE_S)
+                if not self._await_probe(ALONE_S):
+                    self._probes_all = True
         return None
 
     def _take_ready(self) -> str | None:
-        """Remove and return an endpoint that can be used without waiting for a probe, if there is one."""
+        """Remove and return an endpoint that can be used without waiting for a probe, if there is one.
+
+        The first endpoint is preferred. Once that has had its time alone, any endpoint that has answered is taken,
+        and later requests try the first endpoint last.
+        """
         first = self._left[0]
         if not self._has_choice or first in self._known.answered:
             return self._left.pop(0)

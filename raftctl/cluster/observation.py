@@ -274,7 +274,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @functools.cached_property
     def quorum(self) -> Quorum:
-        """The state of the quorum. In a joint configuration, the voter set that tolerates fewer failures decides."""
+        """The state of the quorum. In a joint configuration, the weaker voter set decides.
+
+        A set that takes no writes is weaker than one that does. Otherwise the set with fewer spare voters is weaker.
+        """
         sets = [self._quorum_of(config) for config in self.membership.configs]
         return min(sets, key=lambda one: (one.takes_writes, one.reachable - one.needed), default=Quorum(0, 0, 0, 0))
 
@@ -397,15 +400,17 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         # The membership names two incarnations while the second replaces the first.
         if incarnations and status.incarnation != incarnations[0]:
             return Absence.NOT_ADMITTED
-        stalled = Absence.STALLED if self.stall(node_id) else None
+        is_stalled = bool(self.stall(node_id))
         if self.leads(node_id):
-            return stalled
+            return Absence.STALLED if is_stalled else None
         target = self.replication(node_id)
         if status.takes_no_part or (target is not None and target.state == Flow.REVERTED):
             return Absence.FENCED
         if target is not None and target.state == Flow.UNREACHABLE:
             return Absence.UNREACHED
-        return Absence.RECOVERING if status.recovering is not None else stalled
+        if status.recovering is not None:
+            return Absence.RECOVERING
+        return Absence.STALLED if is_stalled else None
 
     @property
     def absences(self) -> dict[int, Absence]:
@@ -449,8 +454,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return Role.LEARNER if node_id in self.membership.learners else Role.NONE
 
     def state(self, node: NodeReport) -> str:
-        """The state in one word. A wiped voter reports itself as a learner until its log has caught
-        up.
+        """Return the node's state in one word.
+
+        A wiped voter reports itself as a learner until its log has caught up, so it is called `recovering` instead.
         """
         status = node.status
         if status is None and node.is_superseded:
@@ -505,11 +511,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def why_behind(self, node_id: int, lag_max: float) -> str:
         """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""
-        if self.has_caught_up(node_id, lag_max) or self.absence(node_id) is Absence.STALLED:
-            stall = self.stall(node_id)  # a node with a small lag may be stalled too
-            return f"node {node_id} {stall}" if stall else ""
-        target = self.replication(node_id)
-        return f"node {node_id} is {target.condition}" if target else f"the leader does not replicate to node {node_id}"
+        if not self.has_caught_up(node_id, lag_max) and self.absence(node_id) is not Absence.STALLED:
+            target = self.replication(node_id)
+            return f"node {node_id} is {target.condition}" if target else f"the leader does not replicate to node {node_id}"
+        stall = self.stall(node_id)  # a node that has caught up may be stalled too
+        return f"node {node_id} {stall}" if stall else ""
 
     def progress(self, node_id: int) -> tuple[int, ...]:
         """Return values that grow while a node catches up. The node is stuck if none of the values grows."""

@@ -30,9 +30,9 @@ def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
     """List the old data that wipes and recoveries moved aside."""
     directories, _ = _list_directories(session, session.observe(), node)
     columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
-    rows = [[str(at), one.name, human_bytes(one.size_bytes), one.reason] for at, one in directories]
+    rows = [[str(node_id), one.name, human_bytes(one.size_bytes), one.reason] for node_id, one in directories]
     view: list[Table | str] = [Table(columns, rows)] if rows else ["No retired data."]
-    view += [session.output.prose(_kept(at, one)) for at, one in directories if one.kept]
+    view += [session.output.prose(_kept(node_id, one)) for node_id, one in directories if one.kept]
     items = _items(directories)
     session.output.show_items("retired", items, view, names=[one.name for _, one in directories])
 
@@ -53,17 +53,21 @@ def remove(
     observed = session.observe_with_leader()
     directories, have_all_answered = _list_directories(session, observed, node)
     chosen = _chosen(directories, names or [])
-    # Data that is still needed is refused if it was named. Without names, it is only mentioned.
-    kept = [_kept(at, one) for at, one in (chosen if names else directories) if one.kept]
-    rules = [*_rules(session, observed), _not_needed(kept if names else [])]
+    if names:  # data that is still needed is refused if it was named
+        kept = [_kept(node_id, one) for node_id, one in chosen if one.kept]
+        objections = kept
+    else:  # such data is not chosen, and is only mentioned
+        kept = [_kept(node_id, one) for node_id, one in directories if one.kept]
+        objections = []
+    rules = [*_rules(session, observed), _not_needed(objections)]
     plan = _plan(observed.cluster, chosen, kept, rules)
     if not approve(session, plan):
         return
     session.changes.check_with = Command("retired list")
-    for at, one in chosen:
+    for node_id, one in chosen:
         session.deadline.restart()
-        session.engine.remove_retired(at, cluster=observed.cluster, retired=one.name)
-        session.output.note(f"node {at}: {printable(one.name)} deleted")
+        session.engine.remove_retired(node_id, cluster=observed.cluster, retired=one.name)
+        session.output.note(f"node {node_id}: {printable(one.name)} deleted")
     view = [f"deleted: {_amount(chosen)}" if chosen else "nothing to delete", *map(session.output.prose, kept)]
     session.output.show("retired-removed", plan.details, view, names=[one.name for _, one in chosen])
     if not have_all_answered:
@@ -73,10 +77,10 @@ def remove(
 def _chosen(directories: _Directories, names: list[str]) -> _Directories:
     """Return the named directories or, without names, all that are no longer needed."""
     if not names:
-        return [(at, one) for at, one in directories if one.kept is None]
+        return [(node_id, one) for node_id, one in directories if one.kept is None]
     if absent := sorted(set(names) - {one.name for _, one in directories}):
         raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint=see("retired list"))
-    return [(at, one) for at, one in directories if one.name in names]
+    return [(node_id, one) for node_id, one in directories if one.name in names]
 
 
 def _plan(cluster: str, chosen: _Directories, kept: list[str], rules: list[Finding]) -> Plan:
@@ -87,7 +91,7 @@ def _plan(cluster: str, chosen: _Directories, kept: list[str], rules: list[Findi
         tier=Effect(deleted=len(chosen)).tier,
         has_work=bool(chosen),
         findings=rules if chosen else (),
-        steps=[*(f"node {at}: delete {printable(one.name)}" for at, one in chosen), *kept],
+        steps=[*(f"node {node_id}: delete {printable(one.name)}" for node_id, one in chosen), *kept],
         details={"items": _items(chosen)},
     )
 
@@ -106,18 +110,27 @@ def _rules(session: Session, observed: Observation) -> list[Finding]:
     """Return the rules that the whole cluster must meet. Each node decides itself whether an undo still needs
     a directory.
     """
-    absent = [f"node {at} {why}" for at, why in observed.absences.items() if at in observed.membership.voters]
+    return [_voters_are_up(observed), _no_unfinished_run(session, observed)]
+
+
+def _voters_are_up(observed: Observation) -> Finding:
+    absent = [f"node {node_id} {why}" for node_id, why in observed.absences.items() if node_id in observed.membership.voters]
     if observed.leader is None:
         absent.append("there is no leader")
-    up = finding("voters-up", not absent, "; ".join(absent) or "all are up", "a leader, and every voter", hint=see("doctor"))
+    measured = "; ".join(absent) or "all are up"
+    return finding("voters-up", not absent, measured, "a leader, and every voter", hint=see("doctor"))
+
+
+def _no_unfinished_run(session: Session, observed: Observation) -> Finding:
+    """Return the rule that neither the cluster's lock nor a journal on this machine shows an unfinished run."""
     try:
-        held = read_lock(session.client)  # an expired lock counts too, because its run may be resumed
+        lock = read_lock(session.client)  # an expired lock counts too, because its run may be resumed
     except CtlError as error:
-        return [up, unknown("no-run", error.message, "no unfinished run")]
-    run = held.holder.run if held is not None and not is_over(held.holder.run) else open_run(session, observed)
-    hint = held.advice() if held is not None and held.left_s > 0 else Advice("finish the run first", see("doctor"))
+        return unknown("no-run", error.message, "no unfinished run")
+    run = lock.holder.run if lock is not None and not is_over(lock.holder.run) else open_run(session, observed)
+    hint = lock.advice() if lock is not None and lock.left_s > 0 else Advice("finish the run first", see("doctor"))
     measured = f"run {printable(run)} has not finished" if run else "there is none"
-    return [up, finding("no-run", run is None, measured, "no unfinished run", hint=hint)]
+    return finding("no-run", run is None, measured, "no unfinished run", hint=hint)
 
 
 def _list_directories(session: Session, observed: Observation, node: int | None) -> tuple[_Directories, bool]:
@@ -130,7 +143,7 @@ def _list_directories(session: Session, observed: Observation, node: int | None)
         observed = Observation(nodes=(report,))
     reports = Reports(observed, "retired data", session.engine.retired)
     reports.require_any(session)
-    return [(at, one) for at, reply in reports.found.items() for one in reply.items], not reports.missing
+    return [(node_id, one) for node_id, reply in reports.found.items() for one in reply.items], not reports.missing
 
 
 def _kept(node: int, one: Retired) -> str:
@@ -138,4 +151,4 @@ def _kept(node: int, one: Retired) -> str:
 
 
 def _items(directories: _Directories) -> list[dict[str, object]]:
-    return [{"node": at, **msgspec.structs.asdict(one)} for at, one in directories]
+    return [{"node": node_id, **msgspec.structs.asdict(one)} for node_id, one in directories]

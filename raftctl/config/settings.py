@@ -157,6 +157,7 @@ class Settings:
         _ = self.output, self.color  # reading a setting raises its error
         for name in ("context", "confirm", "reason"):
             text: str = getattr(self.flags, name) or ""
+            # Python decodes the bytes of an argument that are not UTF-8 as surrogates.
             if not text.isascii() and any("\ud800" <= character <= "\udfff" for character in text):
                 raise usage(f"--{name}: {text!r} is not UTF-8", "type it again in a terminal that uses UTF-8")
         if self.flags.request_timeout is not None:
@@ -289,9 +290,10 @@ class Settings:
 
     def _chosen_endpoints(self) -> _WrittenEndpoints:
         if self.flags.endpoint:
-            return _WrittenEndpoints(
-                [url for given in self.flags.endpoint for url in _parts(given) or [given]], "--endpoint"
-            )
+            urls: list[str] = []
+            for given in self.flags.endpoint:
+                urls += _parts(given) or [given]  # a value without any URL is kept, so that it is reported as invalid
+            return _WrittenEndpoints(urls, "--endpoint")
         from_env = None if self.flags.context else variable("ENDPOINT")
         if from_env and (named := _parts(from_env)):
             return _WrittenEndpoints(named, "RAFTCTL_ENDPOINT")
@@ -459,17 +461,19 @@ class Settings:
     def password_in_user(self) -> str | None:
         """The password of a user that is written as NAME:PASSWORD, or None.
 
-        As in etcdctl, the colon belongs to the name if another password is given separately.
+        As in etcdctl, the colon belongs to the name if a different password is given separately. A password from
+        an option or a variable counts for any user, but the context's password file counts only for the context's user.
         """
         written = self._written("user")
         if written is None or ":" not in written.text:
             return None
         password = written.text.partition(":")[2]
-        is_given = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
+        is_in_option_or_variable = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
         is_user_of_context = self.context is not None and self.context.user == written.text
-        may_have_separate_password = is_given or is_user_of_context
-        if may_have_separate_password and self._separate_password not in {None, password}:
-            return None
+        if is_in_option_or_variable or is_user_of_context:
+            separate = self._separate_password
+            if separate is not None and separate != password:
+                return None
         return password
 
     @functools.cached_property
@@ -503,8 +507,9 @@ class Settings:
     def secret_files(self) -> list[Path]:
         """The files with secrets that requests are sent with."""
         is_token_of_file = self.flags.token_file is not None or variable("TOKEN") is None
-        files = [self.token_file if is_token_of_file else None, self.key if self.always_tls else None]
-        files.append(self.path("password_file"))
+        token_file = self.token_file if is_token_of_file else None
+        key_file = self.key if self.always_tls else None
+        files = [token_file, key_file, self.path("password_file")]
         return [path for path in files if path is not None and str(path) != "-"]
 
     @property

@@ -144,6 +144,7 @@ def worst_quorum(membership: Membership, answers: Mapping[NodeId, Answer], older
     running = {(node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part}
     running |= {(peer.node_id, peer.incarnation) for peer in older}
     reachable = {(node_id, incarnation) for node_id, incarnation in running if node_id not in cut_off}
+    # A voter set maps each node id to an incarnation, so a node with another incarnation does not count.
     quorums = [
         Quorum(voters=len(config), needed=majority(len(config)), reachable=len(reachable & config.items()))
         for config in membership.configs

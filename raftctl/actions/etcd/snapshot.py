@@ -65,6 +65,7 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
     suspects = _suspects(session, observed, node) if is_worth_hashing(observed) else set()
 
     def rank(one: NodeStatus) -> tuple[int, ...]:
+        """Order the members, best first: trusted before suspect, voter before learner, follower before leader, then by lag."""
         return one.node_id in suspects, one.state == State.LEARNER, one.leads, -index_of(one.applied)
 
     source = reachable_status(observed, node or min(observed.statuses, key=rank).node_id)
@@ -78,10 +79,13 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
 
 
 def _suspects(session: Session, observed: Observation, wanted: int | None) -> set[int | None]:
-    """Return the members that may be corrupt: those whose hash no majority confirms.
+    """Return the members that may be corrupt.
 
-    If the hashes neither confirm a majority nor differ, the members with the alarm `corrupt` are returned instead.
-    The `wanted` member is not a suspect merely because its hash is missing, which happens by chance in a busy cluster.
+    If a majority has the same hash, or the hashes differ, every member that no majority confirms is a suspect. In a
+    busy cluster a hash may be missing by chance. So while there is no alarm `corrupt`, a missing hash does not count
+    against the member that the user has named (`wanted`).
+
+    Otherwise the hashes show nothing, and the suspects are the members that an alarm `corrupt` names.
     """
     hashes, why = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
     confirmed = agreeing(observed, hashes)

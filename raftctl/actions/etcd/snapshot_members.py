@@ -27,12 +27,13 @@ def members_in(database: bytes | mmap.mmap) -> list[Member]:
     """Return the members that a bbolt database of etcd lists, or an empty list if they cannot be read."""
     try:
         (page_bytes,) = struct.unpack_from("<I", database, 24)  # the page size, in the first meta page
-        root = _newest_root(database, page_bytes)
-        bucket, _end = dict(_leaves(database, root * page_bytes, page_bytes))[b"members"]
-        (bucket_root,) = struct.unpack_from("<Q", database, bucket)
-        # A small bucket stores its only page inline.
-        first = bucket_root * page_bytes if bucket_root else bucket + _HEADER_BYTES
-        values = [database[start:end] for _key, (start, end) in _leaves(database, first, page_bytes)]
+        root_page = _newest_root(database, page_bytes)
+        buckets = dict(_leaves(database, root_page * page_bytes, page_bytes))
+        bucket_offset, _end = buckets[b"members"]
+        # A bucket's header names its root page. A small bucket has 0 there, and its only page follows the header.
+        (members_page,) = struct.unpack_from("<Q", database, bucket_offset)
+        members_offset = members_page * page_bytes if members_page else bucket_offset + _HEADER_BYTES
+        values = [database[start:end] for _key, (start, end) in _leaves(database, members_offset, page_bytes)]
         return [_member(value) for value in values]
     except (struct.error, KeyError, OverflowError, ValueError):
         return []
@@ -52,7 +53,7 @@ def _member(value: bytes) -> Member:
 
 
 def _leaves(database: bytes | mmap.mmap, first: int, page_bytes: int) -> Iterator[tuple[bytes, tuple[int, int]]]:
-    """Yield each key of a tree, with the start and end offsets of the key's value.
+    """Yield each key of the tree that begins at the offset `first`, with the start and end offsets of its value.
 
     Raises:
         ValueError: The tree has too many elements.

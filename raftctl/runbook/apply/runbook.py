@@ -4,7 +4,8 @@ A rollback puts the previous settings and software back only on a node that did 
 Credentials are never rolled back. An unfinished run is not continued: the machines show what is left to do, so a
 repeated command makes a new plan.
 
-A plan is made from a *survey*, which is a dry run of the installer on every machine (`planning.py`).
+A plan is made from a *survey*, which is a dry run of the installer on every machine (`planning.py`). A *stray* is a
+credential that a machine has, and that the certificate directory does not know (`strays.py`).
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ class Apply(Runbook):
         return False
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> None:
-        """Start anew."""
+        """Take nothing over from an unfinished run, because the machines show what is left to do."""
 
     def takes_lock(self, facts: Facts, observed: Observation) -> bool:
         """Return whether the run restarts nodes, or replaces an unfinished run whose lock it must release."""
@@ -95,7 +96,11 @@ class Apply(Runbook):
         return read_package(Path(self.params.package)) if self.params.package else Package("", {})
 
     def _digest(self) -> str:
-        """Return the digest of all that may be sent, except the tokens that the run creates, keeps or revokes."""
+        """Return a digest of the package, the nodes' files and the tokens, to notice a change after the plan was made.
+
+        The run itself creates, keeps and revokes some tokens, and that must not change the digest. So the tokens file
+        counts as empty, and only the other tokens are included.
+        """
         timer_owners = {TIMERS[name].owner for name in self.params.timers}
         decided = {*self.state.kept, *self.state.revoked}
         files = [files_of(self._folder, node) | {TOKENS_FILE: ""} for node in self._folder.node_ids()]
@@ -138,25 +143,27 @@ class Apply(Runbook):
         inventory = take_inventory(session, self._folder, observed)
         warn_of_gaps(session, self._folder, inventory)
         urls = urls_of(inventory)
-        if unknown := sorted({*self.params.timers.values()} - {0, *urls}):
+        timer_nodes = {node for node in self.params.timers.values() if node != 0}  # 0 removes a timer
+        if unknown := sorted(timer_nodes - urls.keys()):
             raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
 
         members = observed.membership.members
         has_existed = self._has_existed(session, observed, urls)
-        other = current_run(session, observed)
-        is_busy = other is not None and self.name not in other.id  # a run of another runbook is unfinished
+        unfinished = current_run(session, observed)
+        is_of_other_runbook = unfinished is not None and self.name not in unfinished.id
         is_locked = lock_holder is not None and "no-lock" not in session.flags.override
-        nodes_of_other = other.nodes if other is not None and (is_locked or is_busy) else ()
+        # Another run may have stopped its nodes on purpose, so this run does not start them.
+        left_alone = unfinished.nodes if unfinished is not None and (is_locked or is_of_other_runbook) else ()
         self.state = ApplyState(
             cluster=session.cluster_name(observed) or self._folder.domain,
             optional=[node for node, url in inventory.new.items() if members and not is_in_context(session, url)],
             urls=urls,
             endpoints=[urls[node] for node in members or urls],
             environment=self._package.environment,
-            starts=[node for node in urls if node not in nodes_of_other],
+            starts=[node for node in urls if node not in left_alone],
             forms=self.params.may_init and not has_existed,
         )
-        return self._examine(session, observed, inventory, is_busy=is_busy)
+        return self._examine(session, observed, inventory, is_busy=is_of_other_runbook)
 
     def _has_existed(self, session: Session, observed: Observation, urls: Mapping[int, str]) -> bool:
         """Return whether these machines are known to have had a cluster, or a node has run in this directory."""
@@ -167,10 +174,14 @@ class Apply(Runbook):
         return any((place / "data/log").exists() for place in self._folder.machines.values())
 
     def _examine(self, session: Session, observed: Observation, inventory: Inventory, *, is_busy: bool) -> Survey:
-        """Make a dry run on the machines of `state`, and on those of removed nodes."""
+        """Make a dry run on the machines of `state`, and on those of removed nodes.
+
+        Args:
+            is_busy: Whether a run of another runbook is unfinished.
+        """
         urls = self.state.urls
         digest_before = self._digest()
-        used = session.client.settings([one.node_id for one in observed.of_members])
+        settings_in_use = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
         requests = {}
         for node in urls:
@@ -182,8 +193,8 @@ class Apply(Runbook):
         explain_errors(self._folder, inventory, observed, errors)
         for node, report in reports.items():
             status = observed.status(node)
-            if status is not None and node in used and not report.problems:
-                add_unused(report, status.version, used[node])
+            if status is not None and node in settings_in_use and not report.problems:
+                add_unused(report, status.version, settings_in_use[node])
         survey = Survey(self.params, self._folder, self.state, reports, errors, lost_tokens)
         # The digest leaves out revoked tokens, so it is computed again once these are known. If the files have
         # changed during the survey, the digest stays empty, and the rule `same-files` refuses the run.
@@ -232,7 +243,7 @@ class Apply(Runbook):
         """Write the kept and the revoked strays into the directory.
 
         The journal has only their ids, because others may read it. So a resumed run asks the machines again for
-        the lines of these tokens.
+        the lines that these tokens have in their tokens files.
         """
         state = self.state
         folder = self._folder
@@ -327,7 +338,7 @@ class Apply(Runbook):
         return ""
 
     def _final_reports(self, run: Run) -> Mapping[int, Report]:
-        """Start the timers, and return the state of the machines. If the run has no work, the survey still shows it."""
+        """Start the timers, and return the machines' reports. A run without work reuses the reports of its survey."""
         if self._survey is not None and not self.state.has_work:
             reports = self._survey.reports
             self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
@@ -340,7 +351,10 @@ class Apply(Runbook):
         return self._deliver(run, requests)
 
     def _why_not_as_intended(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> list[str]:
-        """Return all that is wrong with a node. The node may still be loading its files while `again` has time."""
+        """Return all that is wrong with a node.
+
+        The node may still be loading its files. So it is asked until it has applied them, or `again` returns False.
+        """
         while True:
             not_applied = why_not_applied(session, self._folder, node, self.state.urls[node], report)
             if not not_applied or not again():

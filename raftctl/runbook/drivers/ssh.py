@@ -45,11 +45,16 @@ found="node $(setting node.id) of cluster $(setting cluster)"
 [ "${{id:-$2}}" = "${{2:-$id}}" ] || {{ echo "this machine has another cluster of that name"; exit {_OTHER_NODE}; }}
 shift 2 && exec "$@"
 """
-"""Runs a command if `$1` describes the machine's node. The cluster id `$2` is compared if both sides have one.
+"""Runs the command in `$3` and the later arguments, but only on the machine of the intended node.
 
-It needs no Python, so that it can stop a node whose environment is broken. `text` drops byte order marks and the
-zero bytes of UTF-16. The node's own id stands before `replaces`, which has the ids of the clusters before a
-recovery or a restore.
+`$1` is the text "node N of cluster NAME", which must agree with the machine's node.toml. `$2` is the cluster id. It
+must agree with the id in identity.json, unless either of the two is empty.
+
+The script needs no Python, so that it can stop a node whose environment is broken. `text` prints node.toml without
+byte order marks and the zero bytes of UTF-16, and `setting` prints the value of the key that matches a pattern.
+
+In identity.json, `replaces` has the ids of the clusters before a recovery or a restore. The node's own id stands before
+that key, so `id` stays empty if `replaces` is found first.
 """
 
 

@@ -146,27 +146,41 @@ class Machine(msgspec.Struct, frozen=True):
             values: The placeholders that the run knows.
             report: The latest report of the machine, if any.
         """
-        place = self.place
         argument = values.get(_ARGUMENTS.get(verb, ""), "")
-        names = [f"RAFTCTL_MEMBER_NAME={place.name}", f"RAFTCTL_MEMBER_URL={place.peer_url}"]
         if self.pod is not None:
-            if verb == "stop":
-                argument = "--quiet"
-            if not self.is_typed:
-                return self.pod.words(verb, argument)
-            reported = report.manifest if report is not None else None
-            return self.pod.words(verb, argument, reported, names)
+            return self._words_for_pod(self.pod, verb, argument, report)
         if self.driver == "ssh":
-            # The machine needs no installed scripts: `ssh.sh` gets the names and texts of the others as arguments.
-            scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
-            shell = ["sh", "-c", scripts.pop("ssh.sh"), "sh", *itertools.chain(*scripts.items())]
-            has_data = [] if "member_id" in values else ["RAFTCTL_HAS_DATA=yes"]  # only a member that joins has a new id
-            return ["env", *names, *has_data, *manifest_variables(manifest_of(session)), *shell, "--", verb, argument]
-        if self.driver != "command":
-            directories = self.process.directories if self.process else ["DATA-DIR"]
-            return ["sh", str(DATA_SCRIPT), verb, argument or "-", *directories]
-        known = {"node": self.node, "host": self.host, "name": place.name, "member_id": place.old_id, **values}
-        return verb_words(session.settings.node(self.node), self.node, verb, known)
+            is_joining = "member_id" in values  # only a member that joins has a new id
+            return self._words_for_ssh(session, verb, argument, is_joining=is_joining)
+        if self.driver == "command":
+            place = self.place
+            known = {"node": self.node, "host": self.host, "name": place.name, "member_id": place.old_id, **values}
+            return verb_words(session.settings.node(self.node), self.node, verb, known)
+        directories = self.process.directories if self.process else ["DATA-DIR"]
+        return ["sh", str(DATA_SCRIPT), verb, argument or "-", *directories]
+
+    def _words_for_pod(self, pod: StaticPod, verb: str, argument: str, report: MachineReport | None) -> list[str]:
+        if verb == "stop":
+            argument = "--quiet"
+        if not self.is_typed:
+            return pod.words(verb, argument)
+        reported = report.manifest if report is not None else None
+        return pod.words(verb, argument, reported, self._member_variables())
+
+    def _words_for_ssh(self, session: Session, verb: str, argument: str, *, is_joining: bool) -> list[str]:
+        """Return a command that needs no installed scripts: `ssh.sh` gets the other scripts as arguments."""
+        scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
+        main_script = scripts.pop("ssh.sh")
+        names_and_texts = itertools.chain.from_iterable(scripts.items())
+        variables = self._member_variables()
+        if not is_joining:
+            variables.append("RAFTCTL_HAS_DATA=yes")
+        variables += manifest_variables(manifest_of(session))
+        return ["env", *variables, "sh", "-c", main_script, "sh", *names_and_texts, "--", verb, argument]
+
+    def _member_variables(self) -> list[str]:
+        """Return the environment variables that name the member to a script on a remote machine."""
+        return [f"RAFTCTL_MEMBER_NAME={self.place.name}", f"RAFTCTL_MEMBER_URL={self.place.peer_url}"]
 
     def run(
         self, words: list[str], verb: str, limit_s: float, poll: Poll, show: Callable[[str], None], stdin: Path | None = None

@@ -56,6 +56,8 @@ def check_source(run: Run, target: int) -> str:
     """Check the rule `source-agrees`, and return a summary. Call it before each step that gives up data
     of `target`, or lets the leader send data to it.
 
+    `run.sources` remembers the nodes whose data was accepted. While one of them leads, nothing is compared again.
+
     Raises:
         CtlError: `refused` if the leader's data differs, or a witness could not be compared.
     """
@@ -63,19 +65,15 @@ def check_source(run: Run, target: int) -> str:
     observed = run.client.observe()
     has_unconfirmed_leader = observed.leader is not None and observed.leader.node_id not in run.sources
     if not run.sources or has_unconfirmed_leader:
-        try:
-            result, equal = retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
-        except CtlError as error:
-            if error.code in {"lock_lost", *LEADER_CHANGED}:
-                raise
-            result = replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message)
-            equal = []
+        result, equal = _compare_with_retries(run, target)
         (result,) = run.overridden([result])
         enforce([result], f"copy unconfirmed data to node {target}")
         if result.verdict is not Verdict.OK and str(result) not in run.output.warnings:
             run.output.warn(str(result))
-        # An override accepts the data of whichever voter leads.
-        run.sources = observed.membership.voters if result.verdict is Verdict.OVERRIDDEN else equal
+        if result.verdict is Verdict.OVERRIDDEN:
+            run.sources = observed.membership.voters  # an override accepts the data of whichever voter leads
+        else:
+            run.sources = equal
         run.state.source_check = SourceCheck(result.verdict, result.measured, round(time.monotonic() - begun, 3))
     assert run.state.source_check is not None
     return run.state.source_check.measured
@@ -92,23 +90,38 @@ def source_agrees(source: int, digests: dict[int, DigestReply]) -> tuple[Finding
         measured = f"the data of the leader, node {source}, differs from that of {node_list(sorted({*digests} - {*equal}))}"
         if not any(hashes_own_snapshot(reply.program) for reply in digests.values()):
             return replace(SOURCE_AGREES, verdict=Verdict.FAIL, measured=measured, hint=_HINT), equal
-        verdict = Verdict.WARN
         measured = f"{measured}, but the application may encode equal states differently"
-    elif len(equal) > 1:
-        verdict = Verdict.OK
-        measured = f"{node_list(equal)} have the same data"
-    else:
-        verdict = Verdict.WARN
-        measured = "no other undamaged voter can be compared with the leader"
-    return replace(SOURCE_AGREES, verdict=verdict, measured=measured), equal
+        return replace(SOURCE_AGREES, verdict=Verdict.WARN, measured=measured), equal
+    if len(equal) > 1:
+        return replace(SOURCE_AGREES, verdict=Verdict.OK, measured=f"{node_list(equal)} have the same data"), equal
+    return _no_witness(), equal
+
+
+def _no_witness() -> Finding:
+    return replace(SOURCE_AGREES, verdict=Verdict.WARN, measured="no other undamaged voter can be compared with the leader")
+
+
+def _compare_with_retries(run: Run, target: int) -> tuple[Finding, list[int]]:
+    """Return the result of `_compare`, or an unknown verdict without any nodes if the comparison fails.
+
+    Raises:
+        CtlError: The run has lost its lock, or the retries have found no steady leader.
+    """
+    try:
+        return retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
+    except CtlError as error:
+        if error.code in {"lock_lost", *LEADER_CHANGED}:
+            raise
+        return replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), []
 
 
 def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
+    """Compare the leader with the undamaged voters. Return the finding, and the nodes that have the leader's digest."""
     observed = run.client.observe(full_timeout_for=ALL_NODES)
     up = [node for node in observed.membership.voters if observed.is_up(node)]
     intact = [node for node in up if (status := observed.status(node)) is not None and not status.is_damaged]
     if len(intact) < 2 or not observed.quorum.reached:
-        return source_agrees(0, {})  # nothing can be compared, so the source does not matter
+        return _no_witness(), []
     source = leader_of(observed).node_id
     witnesses = sorted({*intact} - {source})
     for node, side in _sides_to_prepare(observed, intact, target).items():
@@ -120,9 +133,11 @@ def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
 def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
     """Return the nodes to tell that a rebuild follows the comparison, each with its side: `source` or `target`.
 
-    Such a node can save one read of its data. As the source, the leader can send the very state that it reads for
-    this comparison, unless the members change in between. The target need not read its data while the other
-    voters may form a majority.
+    A node that knows of the rebuild can save one read of its data:
+
+    - The leader keeps the state that it reads for this comparison, and later sends that state to the target. This
+      works only if the members do not change in between.
+    - The target need not read its data, if the other undamaged voters are enough for a majority.
     """
     leader = leader_of(observed)
     voters = observed.membership.voters
@@ -148,7 +163,7 @@ def _digests(run: Run, observed: Observation, source: int, witnesses: list[int],
         return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
     digests: dict[int, DigestReply] = {}
     needed = majority(len(observed.membership.voters))
-    target_last = sorted(witnesses, key=lambda node: node == target)
+    target_last = sorted(witnesses, key=lambda node: node == target)  # a majority may agree without it
     for node in (source, *target_last):
         try:
             digests |= digests_at(run, [node], index)
