@@ -51,6 +51,7 @@ LARGE_FILE_BYTES: Final = 256 * 1024 * 1024
 CHECKED_FROM_BYTES: Final = 8 * 1024 * 1024
 """The sender begins its check after this many bytes, so a receiver that lacks space causes no check."""
 _WORTH_WAITING_SHARE: Final = 0.5
+"""The share of the state that the sender's check must have read for the transfer to wait for that check."""
 _WAIT_S: Final = 0.05
 _PAGE_SIZE_AT: Final = slice(16, 18)
 _PAGE_BYTES_MIN: Final = 512
@@ -60,8 +61,10 @@ _COUNT_INTACT: Final = """
     WITH RECURSIVE pages(at) AS (SELECT 0 WHERE ?3 UNION ALL SELECT at + ?2 FROM pages WHERE at + ?2 < ?3)
     SELECT count(*) FROM pages
     WHERE at = ?4 OR (verify_checksum(substr(?1, at + 1, ?2)) AND substr(?1, at + ?2 - 7, 8) != zeroblob(8))"""
-"""Counts the intact pages in some bytes. The parameters are the bytes, the size of a page, the size of all whole
-pages, and the offset of the lock page. A checksum of zeros is valid for a page of zeros, so it does not count.
+"""Counts the intact pages in the bytes ?1, which begin with ?3 bytes of whole pages of ?2 bytes each.
+
+`pages` lists the offsets of these pages. A page is intact if it is the lock page, at offset ?4, or if its checksum
+(its last 8 bytes) is valid and not all zeros. Without the last condition, a page of zeros would count as intact.
 """
 _SCHEMA: Final = (
     "SELECT CAST(type || name || tbl_name || coalesce(sql, '') AS BLOB) FROM sqlite_master "
@@ -133,9 +136,16 @@ class HeldDatabase:
         return is_clean and self.for_digest.checks_structure
 
     def read(self, offset: int, count: int) -> bytes:
+        """Return a part of the file, and begin the sender's check once enough has been sent.
+
+        While that check is worth waiting for, the last part is given out one byte at a time. This holds the end
+        back, but lets the receiver see progress.
+        """
         reaches_end = offset + count >= self._size
-        if reaches_end and not self._wait_for_check() and offset + 1 < self._size:
-            count = 1  # hold the end back until the check is done, but let the receiver see progress
+        if reaches_end:
+            may_send_end = self._wait_for_check()
+            if not may_send_end and offset + 1 < self._size:
+                count = 1
         with self._lock:
             check_begins_at = CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size
             if offset + count >= check_begins_at:
@@ -161,10 +171,12 @@ class HeldDatabase:
         view = self.for_digest
         if digest is not None and digest.is_over:
             return True
+        # With a factor below 1, the check pauses for clients for less time than it works.
         if view.checks_structure and view.share_read >= _WORTH_WAITING_SHARE and DEMAND.factor < 1:
-            self._waits_for_check = True
+            self._waits_for_check = True  # the decision holds for all later reads
         if digest is not None and self._waits_for_check:
-            return digest.value in wait([digest.value], _WAIT_S).done
+            finished = wait([digest.value], _WAIT_S).done
+            return digest.value in finished
         view.checks_structure = False
         return True
 

@@ -98,7 +98,7 @@ class CopiedDirectory:
                 run_here("then", "raft-engine new-cluster --config node.toml --join", identity.superseded_by),
             )
             return [Alarm("superseded", identity.fenced, hint, node_id)]
-        refused_by = self._boots.refused_by
+        refused_by = self._boots.refused_by  # each peer's reason; that of the lowest peer is shown
         why_older = refused_by[min(refused_by)] if refused_by else identity.fenced
         if why_older:
             hint = Hint(
@@ -178,12 +178,17 @@ class CopiedDirectory:
 
         The first round only asks. If its answers suffice, the second round claims the node's place
         for this boot. From then on, the voters refuse the original from which this copy was made.
+
+        A copy that knows no other voter has nobody to ask. It is judged without answers, unless a
+        member connects to it: the cluster may then have voters that the copy does not know.
         """
         own_boot = self._data_dir.identity.boots[0]
         metrics = raft.metrics()
         answers = await self._answers(metrics, claimed_boot=None)
         if not self._knows_other_voters(metrics, answers):
-            return self.judge(metrics, {}) if await self._is_alone() else self._waiting_for_operator()
+            if await self._is_alone():
+                return self.judge(metrics, {})
+            return self._waiting_for_operator()
         verdict = self.judge(metrics, answers)
         if verdict.hard_state is None:
             return verdict
@@ -208,7 +213,8 @@ class CopiedDirectory:
         """Ask each voter of every known configuration once, and return the answers.
 
         An answer may name further voters, which are then asked too. A claim also goes to the
-        learners, because they may become voters later.
+        learners, because they may become voters later. The peers of `_met_peers` are asked as well,
+        but their answers are returned only if they turn out to be among those voters or learners.
         """
         configurations = self.known(metrics)
         met_peers = self._met_peers(metrics)

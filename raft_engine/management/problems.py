@@ -54,7 +54,7 @@ class Row(NamedTuple):
     Attributes:
         retry_after_s: When to repeat the request, or None if waiting does not help.
         hint: The hint for an error that has no hint of its own.
-        present_code: For a deprecated code, the current code with the same meaning.
+        present_code: For a deprecated code, the code that replaces it.
     """
 
     status: int
@@ -67,10 +67,12 @@ class Row(NamedTuple):
 PROBLEMS: Final[Mapping[str, Row]] = {
     # refusals of the engine: one row per RefusalCode
     RefusalCode.NOT_LEADER: Row(
-        421, "This node is not the leader", None, "repeat the request: an election may be in progress"
+        421, "This node is not the leader", hint="repeat the request: an election may be in progress"
     ),
-    RefusalCode.NO_LEADER: Row(503, "No leader is known", 1, Hint("repeat the request", IF_IT_LASTS)),
-    RefusalCode.NO_QUORUM: Row(503, "The leader cannot reach a quorum", 1, Hint("repeat the request", IF_IT_LASTS)),
+    RefusalCode.NO_LEADER: Row(503, "No leader is known", retry_after_s=1, hint=Hint("repeat the request", IF_IT_LASTS)),
+    RefusalCode.NO_QUORUM: Row(
+        503, "The leader cannot reach a quorum", retry_after_s=1, hint=Hint("repeat the request", IF_IT_LASTS)
+    ),
     RefusalCode.NOT_VOTER: Row(409, "The node is not a voter"),
     RefusalCode.IS_LEADER: Row(409, "The node is the leader"),
     RefusalCode.NODE_NOT_FOUND: Row(404, "No such node in the membership"),
@@ -87,21 +89,20 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     RefusalCode.BEYOND_SNAPSHOT: Row(422, "The snapshot does not cover these entries"),
     RefusalCode.SNAPSHOT_DEFERRED: Row(409, "The state machine deferred the snapshot"),
     RefusalCode.QUORUM_IMPOSSIBLE: Row(409, "Too few voters would remain"),
-    RefusalCode.LEADERSHIP_LOST: Row(503, "The node lost its leadership during the request", 1),
+    RefusalCode.LEADERSHIP_LOST: Row(503, "The node lost its leadership during the request", retry_after_s=1),
     RefusalCode.LEARNER_NOT_FOUND: Row(409, "A voter must have been a learner first"),
     RefusalCode.EMPTY_MEMBERSHIP: Row(409, "A cluster needs a voter"),
     RefusalCode.CHANGE_IN_PROGRESS: Row(409, "A membership change is in progress"),
     RefusalCode.ALREADY_INITIALIZED: Row(409, "The cluster is already initialised"),
     RefusalCode.PRECONDITION_FAILED: Row(412, "An expectation does not hold; nothing was changed"),
     RefusalCode.OUTCOME_UNKNOWN: Row(
-        504, "Accepted, but the outcome is not known", None, Hint("read before you retry", IF_IT_LASTS)
+        504, "Accepted, but the outcome is not known", hint=Hint("read before you retry", IF_IT_LASTS)
     ),
-    RefusalCode.OVERLOADED: Row(503, "Too many requests are waiting; nothing was accepted", 1),
+    RefusalCode.OVERLOADED: Row(503, "Too many requests are waiting; nothing was accepted", retry_after_s=1),
     RefusalCode.TIMED_OUT: Row(
         504,
         "Not finished in time; the outcome is not known",
-        None,
-        Hint("check the status, or repeat the request", IF_IT_LASTS),
+        hint=Hint("check the status, or repeat the request", IF_IT_LASTS),
     ),
     RefusalCode.SHUTTING_DOWN: Row(503, "The node is shutting down"),
     # refusals of `init`
@@ -115,12 +116,14 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "raft_stopped": Row(503, "The Raft engine of this node is stopped"),
     "raft_running": Row(409, "The Raft engine of this node is running"),
     "confirmation_mismatch": Row(409, "The confirmation names another node or cluster"),
-    "busy": Row(409, "Another backup is being created or read", 5),
+    "busy": Row(409, "Another backup is being created or read", retry_after_s=5),
     "backup_not_found": Row(404, "No such backup"),
     "range_not_satisfiable": Row(416, "The range is empty"),
     "digest_not_available": Row(409, "No digest is kept for this index"),
-    "too_many_attempts": Row(429, "Too many wrong tokens came from this address", 2, "repeat the request in a few seconds"),
-    "not_ready": Row(503, "The node is not ready", 1),
+    "too_many_attempts": Row(
+        429, "Too many wrong tokens came from this address", retry_after_s=2, hint="repeat the request in a few seconds"
+    ),
+    "not_ready": Row(503, "The node is not ready", retry_after_s=1),
     "start_failed": Row(500, "The Raft engine of this node could not start"),
     "fatal": Row(500, "The Raft engine of this node failed"),
     "storage_failed": Row(500, "The data directory cannot be used"),
@@ -130,11 +133,11 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "rejected": Row(422, "The node's class has no such call, or it takes other arguments"),
     "unknown_call": Row(422, "No member's replicated class accepts this call; nothing was changed"),
     "not_yet_supported": Row(409, "A member could not carry out this call exactly; nothing was changed"),
-    "still_running": Row(503, "The query is still running", None, "send the same request to this node again"),
-    "session_expired": Row(409, "The session is no longer known; nothing was changed", None, "open another session"),
+    "still_running": Row(503, "The query is still running", hint="send the same request to this node again"),
+    "session_expired": Row(409, "The session is no longer known; nothing was changed", hint="open another session"),
     # invalid requests
     "malformed": Row(400, "The request cannot be understood"),
-    "tls_required": Row(400, "This endpoint speaks TLS only", None, "use https://"),
+    "tls_required": Row(400, "This endpoint speaks TLS only", hint="use https://"),
     "unknown_parameter": Row(400, "Unknown query parameter"),
     "unauthorized": Row(401, "A token is needed"),
     "forbidden": Row(403, "The token's role does not allow this"),
@@ -146,13 +149,13 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "not_available": Row(404, "Not part of this version"),
     "key_not_found": Row(404, "No such key"),
     "method_not_allowed": Row(405, "This method is not allowed for this path"),
-    "idempotency_key_in_use": Row(409, "A request with this Idempotency-Key is in progress", 1),
+    "idempotency_key_in_use": Row(409, "A request with this Idempotency-Key is in progress", retry_after_s=1),
     "too_large": Row(413, "The body is too large"),
     "unsupported_media_type": Row(415, "The body must be application/json"),
     "idempotency_key_reused": Row(422, "The Idempotency-Key was used for another request"),
     "headers_too_large": Row(431, "The request's headers are too large"),
     "unknown_transfer_coding": Row(501, "The body's transfer coding is not supported"),
-    "too_many_connections": Row(503, "Too many connections", 1),
+    "too_many_connections": Row(503, "Too many connections", retry_after_s=1),
 }
 
 
@@ -166,7 +169,7 @@ class ProblemError(RaftError):
         headers: Further headers of the reply.
         measured: The numbers behind the refusal, for programs.
         key: The key whose condition has failed.
-        revision: The present revision of that key, or None if the key is absent.
+        revision: The current revision of that key, or None if the key is absent.
     """
 
     code: str
@@ -190,7 +193,8 @@ def malformed(detail: str, hint: str = "") -> ProblemError:
 
 def refusal_problem(refusal: Refusal) -> ProblemError:
     """Return the problem for a refusal of the engine."""
-    hint = Hint(*refusal.hint_steps or [refusal.hint])
+    steps = refusal.hint_steps or [refusal.hint]
+    hint = Hint(*steps)
     return ProblemError(refusal.code.value, refusal.detail, hint=hint, leader=refusal.leader, measured=refusal.extra or None)
 
 
@@ -257,29 +261,35 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
         tls: The node's TLS settings, which decide the scheme of the leader's URL.
     """
     row = PROBLEMS[problem.code]
-    leader = None if metrics is None else leader_body(metrics, problem.leader or metrics.leader, tls)
-    hint = problem.hint or _usual_hint(problem.code, leader)
-    if metrics is not None and isinstance(hint, Hint):
-        hint = for_node(hint, metrics.me.node_id)
-    body = schema.Problem(
-        type=_TYPE_PREFIX + problem.code,
-        title=row.title,
-        status=problem.status,
-        detail=row.title if metrics is None and problem.code in _REVEALING else problem.detail,
-        code=problem.code,
-        hint=str(hint) or None,
-        hint_steps=steps_of(hint),
-    )
     if metrics is None:
-        return body
+        detail = row.title if problem.code in _REVEALING else problem.detail
+        return _basic_body(problem, detail, problem.hint or row.hint)
+
+    leader = leader_body(metrics, problem.leader or metrics.leader, tls)
+    hint = problem.hint or _usual_hint(problem.code, leader)
+    if isinstance(hint, Hint):
+        hint = for_node(hint, metrics.me.node_id)
     return msgspec.structs.replace(
-        body,
+        _basic_body(problem, problem.detail, hint),
         present_code=row.present_code or UNSET,
         leader=leader,
         term=metrics.term,
         measured=UNSET if problem.measured is None else dict(problem.measured),
         key=problem.key,
         revision=problem.revision,
+    )
+
+
+def _basic_body(problem: ProblemError, detail: str, hint: str) -> schema.Problem:
+    """Return a body with the fields that every client gets."""
+    return schema.Problem(
+        type=_TYPE_PREFIX + problem.code,
+        title=PROBLEMS[problem.code].title,
+        status=problem.status,
+        detail=detail,
+        code=problem.code,
+        hint=str(hint) or None,
+        hint_steps=steps_of(hint),
     )
 
 

@@ -36,7 +36,8 @@ def check_definition(cls: type, base: type) -> None:
         if name in RESERVED or (name.startswith("raft_") and name != "raft_local" and hasattr(base, name)):
             raise TypeError(f"{cls.__name__}.{name}: Replicated needs this name; choose another one")
     for name, meaning in ENGINES_NUMBERS.items():
-        if name in methods or annotations.get(name, int) not in (int, "int"):
+        has_other_type = name in annotations and annotations[name] not in (int, "int")
+        if name in methods or has_other_type:
             raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
     if "index" in annotations:
         warnings.warn(f"{cls.__name__}.index is set to {ENGINES_NUMBERS['index']} before each command", stacklevel=3)
@@ -51,15 +52,21 @@ def _check_recipes_names(cls: type, names: set[str]) -> None:
     for base in cls.__mro__[1:]:
         if not base.__module__.startswith("raft_engine.recipes."):
             continue
-        taken = names & (inspect.get_annotations(base).keys() - {"raft_local", *ENGINES_NUMBERS})
+        recipe_attributes = inspect.get_annotations(base).keys() - {"raft_local", *ENGINES_NUMBERS}
+        taken = names & recipe_attributes
         for name in names & vars(base).keys():
-            theirs = vars(base)[name]
-            own = vars(cls).get(name)
-            if isinstance(theirs, Method) and isinstance(own, Method) and not theirs.parameters <= own.parameters:
-                taken.add(name)  # with the same parameters, the method would be a valid override
+            if _is_invalid_override(vars(cls).get(name), vars(base)[name]):
+                taken.add(name)
         if taken:
             problem = "Shared needs this name, so its recipe may fail or change your data; choose another one"
             warnings.warn(f"{cls.__name__}.{min(taken)}: {problem}", stacklevel=4)
+
+
+def _is_invalid_override(own: object, inherited: object) -> bool:
+    """Return whether a command or query replaces an inherited one, but lacks some of its parameters."""
+    if not (isinstance(inherited, Method) and isinstance(own, Method)):
+        return False
+    return not inherited.parameters <= own.parameters
 
 
 def declared(cls: Any) -> dict[str, Any]:
@@ -115,8 +122,8 @@ def first_value(cls: type, name: str, annotation: Any) -> Any:
 
 def may_be_state(cls: Any, name: str) -> bool:
     """Return whether a name belongs neither to the engine, nor to the process, nor to a method or property."""
-    is_engines = name in RESERVED or name == "index" or name.lstrip("_").startswith("raft_")
-    return not (is_engines or name in cls.raft_local or hasattr(getattr(cls, name, None), "__get__"))
+    belongs_to_engine = name in RESERVED or name == "index" or name.lstrip("_").startswith("raft_")
+    return not (belongs_to_engine or name in cls.raft_local or hasattr(getattr(cls, name, None), "__get__"))
 
 
 def describe(annotation: Any) -> str:

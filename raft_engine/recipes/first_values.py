@@ -51,8 +51,9 @@ class Deployment(Announcement, frozen=True):
 
 
 def unsettled_values(state: State) -> bytes:
-    """Return `Announcement.first_values`. For an attribute that has already changed, only the
-    name is included.
+    """Return `Announcement.first_values`: the names of the unsettled attributes, and their encoded values.
+
+    For an attribute that has already changed, only the name is included.
     """
     assigned = used_by_commands(state.machine.__class__).own & state.tracker.first.keys()
     unsettled = sorted({*state.types, *assigned} - {*state.programs.attributes})
@@ -76,9 +77,18 @@ def record(state: State, announcement: Announcement) -> None:
     later version with another first value does not change what earlier entries did.
     """
     if state.version == RECORDED and isinstance(announcement, Deployment):
-        state.versions.pop(CALLS, None)  # the cluster has had exact calls since version 4 began
+        # This announcement moves the cluster from version 4 to 5. Version 4 has only exact calls, so an upgraded
+        # member's report that the cluster keeps plain calls does not apply ("Plain calls" in state.py).
+        state.versions.pop(CALLS, None)
     unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
-    settled = {*state.programs.attributes}
+    settled_before = {*state.programs.attributes}
+    _record_program(state, announcement, unsettled)
+    _adopt_first_values(state, data, settled_before)
+    state.after_command()
+
+
+def _record_program(state: State, announcement: Announcement, unsettled: list[str]) -> None:
+    """Record the member's program, settle the attributes that it names, and raise the state to its version."""
     if isinstance(announcement, Deployment):
         version = TRACKED
         code = announcement.code
@@ -90,10 +100,16 @@ def record(state: State, announcement: Announcement) -> None:
     )
     state.versions[CLUSTER] = max(state.version, version)
 
-    # Adopt the announced first values, except for attributes that were settled or changed before.
-    values, foreign = read_values(state, [data], state.programs, renames=None)
-    state.foreign = {name: kept for name, kept in foreign.items() if name not in settled} | state.foreign
-    values = {name: value for name, value in values.items() if name not in settled and state.tracker.is_untouched(name)}
-    if any(encoded(value, state.names) != state.tracker.first[name] for name, value in values.items()):
-        state.tracker.assign(values)  # all values, because they may share objects
-    state.after_command()
+
+def _adopt_first_values(state: State, data: bytes, settled: set[str]) -> None:
+    """Adopt the announced first values, except for attributes that were settled or changed before."""
+    announced, foreign = read_values(state, [data], state.programs, renames=None)
+
+    # Foreign attributes are those that this node's class lacks. A value that is kept for one already stays.
+    new_foreign = {name: kept for name, kept in foreign.items() if name not in settled}
+    state.foreign = new_foreign | state.foreign
+
+    adopted = {name: value for name, value in announced.items() if name not in settled and state.tracker.is_untouched(name)}
+    differs_from_own = any(encoded(value, state.names) != state.tracker.first[name] for name, value in adopted.items())
+    if differs_from_own:
+        state.tracker.assign(adopted)  # the equal values too, because they may share objects with the others

@@ -34,27 +34,41 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the certificates of the nodes. The certificate of an unreachable node is known from its
     peers.
     """
-    yield from _ending_issuers(facts)
+    yield from _ending_intermediates(facts)
+    yield from _ending_authorities(facts)
     for node, certificate in sorted(known_certificates(facts).items()):
         if _is_due(certificate):
             yield _ending("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
+    yield from _undelivered_certificates(facts)
+
+
+def _undelivered_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the nodes for which the certificate directory has a newer certificate than the one in use.
+
+    A node whose certificate is due for renewal is left out, because it has a finding already.
+    """
     for status, tls in _with_tls(facts):
         node = status.node_id
-        begins, key = facts.latest_certificates.get(node, ("", Path()))
-        if begins > tls.certificate.not_before and not _is_due(tls.certificate):
+        latest_not_before, key = facts.latest_certificates.get(node, ("", Path()))
+        if latest_not_before > tls.certificate.not_before and not _is_due(tls.certificate):
             files = key.with_suffix(".crt"), key
             fix = to_deliver(facts, f"copy {listed(files)} to its machine", "tls.cert", [node])
             yield Diagnosis(Severity.WARN, "does not use its latest certificate", fix, node=node)
 
 
-def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report an expiring CA or intermediate certificate that the certificates of nodes depend on."""
+def _ending_intermediates(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the expiring intermediate certificates that the certificates of nodes depend on."""
     secure = _with_tls(facts)
     intermediates = dict.fromkeys(one for _status, tls in secure for one in tls.intermediates)
     for one in filter(_is_due, intermediates):
         nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
         fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
         yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
+
+
+def _ending_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the expiring CAs that have issued the certificates of nodes."""
+    secure = _with_tls(facts)
     made_by_raftctl = [one for _status, tls in secure for one in tls.own_authorities]
     for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
         if authority is None or not _is_due(authority):
@@ -63,9 +77,9 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
             reissue = "if the CA has a new name or key, issue new certificates for the nodes"
             fix = Advice(_ELSEWHERE, "then add the new CA certificate to the tls.ca file of every node", reissue)
             yield _ending(f"the CA {authority.subject}", authority, fix)
-        elif all(map(_is_due, made_by_raftctl)):
+        elif not _has_lasting(made_by_raftctl):
             deliver = to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
-            renew = Advice(_renewing(facts, "ca"), deliver)
+            renew = Advice(_renewal_command(facts, "ca"), deliver)
             yield _ending(f"the CA {authority.subject}", authority, renew)
         else:
             yield from _late_for_successor(facts, authority)
@@ -74,14 +88,14 @@ def _ending_issuers(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[Diagnosis]:
     """Report the nodes that still depend on an expiring CA of `raftctl cert`, although that CA has a successor."""
     secure = _with_tls(facts)
-    lacking = [status.node_id for status, tls in secure if all(map(_is_due, tls.own_authorities))]
+    lacking = [status.node_id for status, tls in secure if not _has_lasting(tls.own_authorities)]
     for node in lacking:
         fix = to_deliver(facts, f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine", "tls.ca", [node])
         yield _ending("the newest CA that it trusts", authority, fix, node)
     if lacking:
         return  # every node must trust the successor before any node gets a certificate from it
     for node in [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
-        yield _ending(f"the CA of its certificate, {authority.subject},", authority, _renewed(facts, node), node)
+        yield _ending(f"the CA of its certificate, {authority.subject},", authority, _renew_and_deliver(facts, node), node)
 
 
 def lasting_authorities(observed: Observation) -> set[str]:
@@ -109,6 +123,11 @@ def _is_due(certificate: Certificate) -> bool:
     return renewal_due(seconds(certificate.not_before), seconds(certificate.not_after)) < time.time()
 
 
+def _has_lasting(authorities: list[Certificate]) -> bool:
+    """Return whether one of these CAs is not due for renewal, and so can succeed an expiring CA."""
+    return any(not _is_due(one) for one in authorities)
+
+
 def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
     """Return the certificate that each node uses. For an unreachable node, return the last one that it
     presented.
@@ -116,9 +135,9 @@ def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
     of_peers: dict[int, Certificate] = {}
     for _status, tls in _with_tls(facts):
         for node, certificate in tls.peers.items():
-            if node in facts.now.membership.nodes and (
-                node not in of_peers or of_peers[node].not_after < certificate.not_after
-            ):
+            if node not in facts.now.membership.nodes:
+                continue
+            if node not in of_peers or of_peers[node].not_after < certificate.not_after:
                 of_peers[node] = certificate
     return of_peers | {status.node_id: tls.certificate for status, tls in _with_tls(facts)}
 
@@ -129,16 +148,16 @@ def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) ->
     made_here = {one.subject for _status, tls in _with_tls(facts) for one in tls.own_authorities}
     if authorities and certificate.issuer not in made_here:
         return Advice(_ELSEWHERE, "then replace the files that tls.cert and tls.key name")
-    return _renewed(facts, node)
+    return _renew_and_deliver(facts, node)
 
 
-def _renewing(facts: DoctorInput, stem: str) -> Advice:
-    """Return the command that renews a certificate. No pod has the CA's key."""
+def _renewal_command(facts: DoctorInput, stem: str) -> Advice:
+    """Return the command that renews a certificate. It needs the CA's key, so it cannot run in a pod."""
     return Advice("on your computer" if facts.now.is_in_pods else "", renewing(stem, facts.certificate_folder))
 
 
-def _renewed(facts: DoctorInput, node: int) -> Advice:
-    command = _renewing(facts, f"node-{node}")
+def _renew_and_deliver(facts: DoctorInput, node: int) -> Advice:
+    command = _renewal_command(facts, f"node-{node}")
     by_hand = f"then copy node-{node}.crt and node-{node}.key to the node's machine (no restart is needed)"
     return Advice(command, to_deliver(facts, by_hand, "tls.cert", [node]))
 
@@ -212,7 +231,9 @@ def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.INFO, f"does not trust the newest CA, {latest.subject}", fix, node=node)
     elif late:
         for node in late:
-            yield Diagnosis(Severity.INFO, "its certificate is from an earlier CA", _renewed(facts, node), node=node)
+            yield Diagnosis(
+                Severity.INFO, "its certificate is from an earlier CA", _renew_and_deliver(facts, node), node=node
+            )
     else:
         earlier = listed(sorted(by_subject.keys() - {latest.subject}))
         drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)

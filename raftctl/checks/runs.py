@@ -27,6 +27,7 @@ _OF_ITS_NODES: Final = frozenset(
 _OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"})
 """Rules of `doctor` about the whole cluster that the steps of a run break for a while."""
 _FINISHED_ALONE: Final = frozenset({"rejoin-node", "rolling-restart", "drain"})
+"""The commands whose interrupted runs `doctor --fix` may finish without a person."""
 _RULE: Final = "unfinished-runs"
 _LOCK_S_MAX: Final = TTL_S + 2 * CLOCK_SKEW_S
 """The longest time that a lock can have left.
@@ -40,19 +41,26 @@ def command_of(recorded: str) -> Command | str:
     """Decode the command that the cluster's lock names for finishing its run.
 
     The lock holds a command line for a shell. The line is returned as text if it is not a raftctl command, or
-    if an earlier version has appended words to the command.
+    if an earlier version has appended the words "with the same --set" to the command.
     """
     text = printable(recorded)
     try:
         program, *words = shlex.split(text)
     except ValueError:
         return text
-    # The name of a command has two words, as in `cluster apply`, or one. With 0, the command is unknown.
-    name_words = next((count for count in (2, 1) if " ".join(words[:count]) in COMMANDS), 0)
-    if program != "raftctl" or not name_words or words[-1] == "--set":
+    name_length = _name_length(words)
+    if program != "raftctl" or name_length is None or words[-1] == "--set":
         return text
-    arguments, options = _arguments_and_options(words[name_words:])
-    return Command(" ".join(words[:name_words]), *arguments, **options).taking_over()
+    arguments, options = _arguments_and_options(words[name_length:])
+    return Command(" ".join(words[:name_length]), *arguments, **options).taking_over()
+
+
+def _name_length(words: Sequence[str]) -> int | None:
+    """Return how many words name the command: two, as in `cluster apply`, or one. Return None for an unknown command."""
+    for count in (2, 1):
+        if " ".join(words[:count]) in COMMANDS:
+            return count
+    return None
 
 
 def _arguments_and_options(words: Sequence[str]) -> tuple[list[object], dict[str, object]]:
@@ -111,7 +119,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     run = facts.run
     if run is None:
         return list(found)
-    caused_by_run = [one for one in found if _is_about(run, one) or _is_step(facts, run, one)]
+    caused_by_run = [one for one in found if _is_about(run, one) or _is_caused_by_step(facts, run, one)]
     others = [one for one in found if one not in caused_by_run]
     if not _is_interrupted(facts, run):
         # No fix is automatic, as the run may need the cluster as it is.
@@ -194,17 +202,23 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
     return Diagnosis(Severity.INFO, evidence, rule=_RULE)
 
 
-def _is_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
-    """Return whether a step of the run explains a finding."""
+def _is_caused_by_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
+    """Return whether a step of the run explains a finding.
+
+    A finding about the whole cluster is explained if no node outside the run is absent. A finding about a node is
+    explained if the run works on that node, its engine has not failed, and steps are known to cause such findings.
+    """
     if _is_interrupted(facts, run) and one.rule in {"links", "life"}:
         return False  # no step leaves such a problem behind, and the run may be stuck until the problem is fixed
     if one.rule in _OF_THE_CLUSTER:
         return _only_its_nodes_are_absent(facts.now, run)
     not_started = [node.node_id for node in facts.now.nodes if node.error and node.error.code == "not_started"]
     if one.node in not_started:
-        # An etcd member that the run has just added has no name yet, so it has a different node number.
+        # An etcd member that the run has just added has no name yet, so its number is not among `run.nodes`.
+        # Its silence is expected until it is started.
         return one.rule == "answers"
     status = facts.now.status(one.node or 0)
-    if one.node not in run.nodes or (status is not None and status.fatal is not None):
+    has_failed = status is not None and status.fatal is not None
+    if one.node not in run.nodes or has_failed:
         return False
     return one.rule in _OF_ITS_NODES or (one.rule == "alarms" and one.about in STEP_ALARMS)

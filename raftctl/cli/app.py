@@ -54,7 +54,7 @@ class LazyGroup(Group):
         return super().get_command(ctx, cmd_name)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the arguments, and read `snapshot 2` as `snapshot --node 2`.
+        """Parse the arguments. Insert an omitted default subcommand, and read `snapshot 2` as `snapshot --node 2`.
 
         The group cannot declare the node as an argument, because that argument would hide the group's
         subcommands.
@@ -64,11 +64,15 @@ class LazyGroup(Group):
         if any(NODE_OPTION in one.opts for one in self.params):
             _options, rest, _order = self.make_parser(ctx).parse_args(list(args))  # `rest` follows the options
             if rest and not self._means_command(our_spelling(rest[0])):
-                args = [*args[: -len(rest)], NODE_OPTION, *rest]
+                leading_options = args[: -len(rest)]
+                args = [*leading_options, NODE_OPTION, *rest]
         return super().parse_args(ctx, args)
 
     def _lacks_subcommand(self, ctx: Any, args: list[str]) -> bool:
-        """Return whether the default subcommand was left out. With no words, that holds only if it is the only one."""
+        """Return whether the default subcommand was left out.
+
+        Without any arguments, the default is meant only if the group has no other subcommand.
+        """
         if not args:
             return len(self.commands) == 1
         return our_spelling(args[0]) not in {*self.commands, *ctx.help_option_names}
@@ -96,14 +100,21 @@ def whole_tree() -> LazyGroup:
 
 def _build(path: str) -> Any:
     """Import the command or group at `path`."""
-    function = _help if path == "help" else None
-    if COMMANDS[path].function:
-        function = with_session(_function_of(path), path)
+    function = _handler_of(path)
     if function is None or subcommands(path):
         return _group(path, function)
     app = _typer()
     app.command(path.rpartition(" ")[2], cls=Command, rich_help_panel=panel_of(path))(function)
     return typer.main.get_command(app)
+
+
+def _handler_of(path: str) -> Callable[..., None] | None:
+    """Return the function that Typer calls for `path`, or None for a group that is not a command itself."""
+    if COMMANDS[path].function:
+        return with_session(_function_of(path), path)
+    if path == "help":
+        return _help
+    return None
 
 
 def _function_of(path: str) -> Any:

@@ -76,6 +76,8 @@ class ClusterIdentity:
     def learn(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
         """Record the cluster that the endpoints belong to.
 
+        An id that is already known is kept if any endpoint has it. Otherwise it gives way only to a successor.
+
         Args:
             statuses: The status at each URL.
             is_sure: Whether to remember the cluster beyond this process.
@@ -87,14 +89,21 @@ class ClusterIdentity:
         if self.id not in ids:
             if self.id and not self._is_recreated(founded):
                 return
-            # Choose by majority. If --confirm names a cluster, only the nodes with that name have a vote.
-            confirmed = [status.cluster_id for status in founded.values() if status.cluster == self._confirmed]
-            candidates = confirmed or ids
-            self.id = max(candidates, key=candidates.count)
-            has_majority = 2 * candidates.count(self.id) > len(candidates)
-            self._mixed = "" if has_majority else _shown(founded)
+            self._choose_by_majority(founded)
         if not self._mixed:
-            self._remember({url: status for url, status in founded.items() if status.cluster_id == self.id}, is_sure=is_sure)
+            of_this_cluster = {url: status for url, status in founded.items() if status.cluster_id == self.id}
+            self._remember(of_this_cluster, is_sure=is_sure)
+
+    def _choose_by_majority(self, statuses: Mapping[str, NodeStatus]) -> None:
+        """Take the id that most endpoints have. Without a majority for it, record that the endpoints are divided.
+
+        If some nodes have the name that was given with --confirm, only those nodes have a vote.
+        """
+        confirmed = [status.cluster_id for status in statuses.values() if status.cluster == self._confirmed]
+        votes = confirmed or [status.cluster_id for status in statuses.values()]
+        self.id = max(votes, key=votes.count)
+        has_majority = 2 * votes.count(self.id) > len(votes)
+        self._mixed = "" if has_majority else _shown(statuses)
 
     def adopt(self, statuses: Mapping[str, NodeStatus]) -> None:
         """Remember the single cluster of these endpoints, in place of any cluster that was known before."""

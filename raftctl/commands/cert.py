@@ -107,8 +107,7 @@ def node(
     typed = list(map(_parse_node, nodes))
     folder = folder_at(session, directory)
     with folder.together():
-        moves_machines = renew and (folder.machines or context_of(folder))
-        machines = machines_of(folder) if moves_machines else {}
+        machines = _known_machines(folder) if renew else {}  # only a renewal can move a machine
         hosts_before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
         made = _issue(folder, [wanted_node(node_id, [*own, *shared], days) for node_id, own in typed], renew=renew)
         moved = _moved(machines, typed, shared)
@@ -132,6 +131,13 @@ def node(
             "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "
             "On Kubernetes, put them into the nodes' secret instead."
         )
+
+
+def _known_machines(folder: CertificateFolder) -> dict[int, Machine]:
+    """Return the cluster's machines, or none if the folder has neither directories of machines nor a context."""
+    if folder.machines or context_of(folder):
+        return machines_of(folder)
+    return {}
 
 
 def _moved(machines: Mapping[int, Machine], typed: Sequence[tuple[int, list[str]]], shared: list[str]) -> dict[int, Machine]:
@@ -267,6 +273,7 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
     with folder.together():
         earlier = {one.stem: _earlier(folder, one.stem) for one in wanted}
         replaced = [one for one in earlier.values() if one.exists]
+        # Revoked certificates may be overwritten without --renew.
         replaces_only_revoked = bool(replaced) and all(one.is_revoked for one in replaced)
         tokens_before = set(folder.tokens())
         made = _issue(folder, wanted, renew=renew or replaces_only_revoked)
@@ -291,10 +298,14 @@ def _tell_of_access(session: Session, folder: CertificateFolder, wanted: Wanted,
         session.output.note(f"The earlier certificate of {name} does not get the role, so {name} needs the new one.")
 
     # A client's certificate has two names: that of its owner, and the same with the id of this certificate.
+    # A line of the tokens file with the first name admits every certificate of the owner. A line with the second
+    # name admits only the certificates with that id.
     owner, credential = new.about.hosts
-    if wanted.role and owner in earlier.admitted:
+    admitted_by_owner = owner in earlier.admitted
+    admitted_by_same_id = credential in earlier.admitted
+    if wanted.role and admitted_by_owner:
         session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
-    elif owner in earlier.admitted or credential in earlier.admitted:
+    elif admitted_by_owner or admitted_by_same_id:
         session.output.note(f"The earlier certificate of {name} stays valid until it expires or {name} is revoked.")
     elif wanted.role:
         tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=credential).id)

@@ -36,7 +36,7 @@ def derived_context(folder: CertificateFolder, settings: Settings) -> ContextEnt
 def _admin_certificate(folder: CertificateFolder) -> Path:
     clients = [file.stem for file in folder.files() if file.stem.startswith("client-")]
     admins = [stem for stem in clients if any(line.role == "admin" for line in folder.lines_of(stem))]
-    admins.sort(key=lambda stem: stem != "client-admin")
+    admins.sort(key=lambda stem: stem != "client-admin")  # client-admin comes first
     for stem in admins:
         if folder.has_key(stem):
             return folder.certificate(stem)

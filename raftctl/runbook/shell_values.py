@@ -51,7 +51,8 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
     """
     filled = fill(words, values, lambda text: _ScriptOfRunbook(text, where))
     # A parameter that is the whole command of `ssh` is a script, so it is not quoted.
-    if _remote_command(words) == words[-1:] and _PLACEHOLDER.fullmatch(words[-1]):
+    is_last_word_whole_command = _remote_command(words) == words[-1:]
+    if is_last_word_whole_command and _PLACEHOLDER.fullmatch(words[-1]):
         filled[-1] = words[-1].format_map(values)
     return filled
 
@@ -65,20 +66,31 @@ def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[s
     Raises:
         KeyError: A placeholder has no value.
     """
-    programs = [word.rpartition("/")[2] for word in words]
-    # A program such as `ssh` joins all following words with spaces, so these words are quoted as one script.
-    joined_from = next((at for at, program in enumerate(programs) if program in JOINS_WORDS), len(words)) + 1
+    joined_from = _first_joined_word(words)
     script = script or _Script
     joined = script(" ".join(words[joined_from:]))
     filled: list[str] = []
     for at, word in enumerate(words):
         if at >= joined_from:
-            filled.append(joined.fill(word + " ", values)[:-1])
+            # The script must also read the space that will join this word to the next, as a backslash may escape it.
+            with_space = joined.fill(word + " ", values)
+            filled.append(with_space[:-1])
         elif _is_script(words, at):
             filled.append(script(word).fill(word, values))
         else:
             filled.append(word.format_map(values))
     return filled
+
+
+def _first_joined_word(words: Sequence[str]) -> int:
+    """Return the position after a program such as `ssh`, or the number of words if there is no such program.
+
+    Such a program joins all following words with spaces, so these words must be quoted as one script.
+    """
+    for at, word in enumerate(words):
+        if word.rpartition("/")[2] in JOINS_WORDS:
+            return at + 1
+    return len(words)
 
 
 def _is_script(words: Sequence[str], at: int) -> bool:
@@ -179,6 +191,7 @@ class _ScriptOfRunbook(_Script):
         super().__init__(text)
         self._where = where
         self._is_parameter = _PLACEHOLDER.fullmatch(text) is not None
+        """Whether the whole script is one parameter, which then runs as it was given."""
 
     def _for_two_shells(self, name: str, value: str) -> str:
         if found := _INTERPRETED.search(value.lstrip("-")):

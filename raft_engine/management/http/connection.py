@@ -54,7 +54,7 @@ class _Flow(FlowControl):
 
 
 class Connection(ParsingConnection):
-    """One client connection."""
+    """One client connection. `ParsingConnection` describes `begun` and `idle_from`, from which the timeouts count."""
 
     flow: _Flow
 
@@ -119,7 +119,11 @@ class Connection(ParsingConnection):
 
     @property
     def is_silent(self) -> bool:
-        """Whether the client has never sent anything. `connection_made` gives both times the same value."""
+        """Whether the client has never sent anything.
+
+        `connection_made` sets `begun` and `idle_from` to the same time, and the first request changes them.
+        The answer holds only for an idle connection, because both are `NEVER` while a request is in progress.
+        """
         return self.begun == self.idle_from
 
     @property
@@ -149,22 +153,28 @@ class Connection(ParsingConnection):
             self._take(self._fast_path, data)
 
     def _take(self, fast_path: FastPath, data: bytes) -> None:
-        """Begin the plain requests in `data`. The first other request goes to the parser, with
-        everything after it. So does everything after a call.
+        """Give each plain request for a key in `data` a slot, and begin it. Stop at the first other request:
+
+        - An incomplete plain request is kept until its rest arrives, if the budget for bodies has room for it.
+        - While replies are outstanding, or the client does not read them, the remaining data is held.
+        - A call is begun in a task, and the data after it goes to the parser.
+        - Any other request goes to the parser, with everything after it.
         """
         at = 0
         end = len(data)
         slots = self._slots
         while at < end:
-            request = fast_path.find(data, at, self.host, self.certificate) if len(slots) < self._slots_max else None
+            has_free_slot = len(slots) < self._slots_max
+            request = fast_path.find(data, at, self.host, self.certificate) if has_free_slot else None
             if request is MORE and self._bodies.try_take(end - at):
                 self._partial = data[at:]
                 if not slots and self.begun == NEVER:
                     self.begun = self.loop.time()
                 return
-            # The request gets no slot if it is not plain, is a call, or must wait for the previous reply.
+            # The request gets no slot if it is not plain, is incomplete, is a call, or must wait for the previous reply.
             if not request or request is MORE or request.call or (slots and slots[-1].holds_up(request)):
-                if slots or not self._slots_max:  # replies are outstanding, or the client is not reading
+                is_client_reading = self._slots_max > 0
+                if slots or not is_client_reading:
                     self._hold(data[at:])
                 elif request is not None and request.call:
                     self._begin_call(request.call)

@@ -94,7 +94,9 @@ _KEY_LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123
 """The characters of a path segment (RFC 3986 3.3), and the slash; no question mark."""
 _PUT_DONE: Final[Any] = ("PUT", ITEM, 200)
 _GET_DONE: Final[Any] = ("GET", ITEM, 200)
-"""These constants are typed `Any`. With the type of a tuple, mypyc would build them again for each use."""
+"""The keys under which successful writes and reads are counted. They are typed `Any`, because with the type of
+a tuple, mypyc would build them again for each use.
+"""
 _FOUND: Final = (
     b'%%bx-raft-applied: %%d\r\netag: "%%d"\r\ncontent-type: %b\r\ncontent-length: %%d\r\n\r\n%%b' % OCTETS.encode()
 )
@@ -205,13 +207,17 @@ class FastPath:
         is_for_store = (is_put or start == _GET) and self._has_store
         if not is_for_store and start not in _CALL_STARTS:
             return None
+
         head_end = data.find(b"\r\n\r\n", at, at + HEAD_BYTES_MAX)
         if head_end < 0:
-            whole_lines = data.count(b"\n", at) == data.count(b"\r\n", at)
-            return MORE if whole_lines and len(data) - at < HEAD_BYTES_MAX else None
+            # If lines end with a bare LF, the end that is searched for above may never come.
+            has_bare_lf = data.count(b"\n", at) != data.count(b"\r\n", at)
+            return None if has_bare_lf or len(data) - at >= HEAD_BYTES_MAX else MORE
         line_end = data.find(_VERSION, at, head_end + 2)
         if line_end < 0:
             return None
+
+        # A stored head has the permissions of its token, so it is valid only while the access rules are the same.
         block = data[line_end + _VERSION_BYTES : head_end + 2]
         head = self._heads.get(block) if self.context.node.security is self.security else None
         if head is None or head.needs_check:
@@ -220,14 +226,18 @@ class FastPath:
                 return None
         if certificate is not None and head.needs_certificate:
             head = self._with_certificate(head, certificate)
+
         target = data[at + _TARGET_AT : line_end]
         body_at = head_end + 4
         if not is_put:
             return _get(target, head, body_at) if is_for_store else _call(data[at:line_end], head, data, body_at)
+
+        # The rest handles a PUT, and is written out here to save a call.
         length = head.content_length
         if length is None or length > BODY_BYTES_MAX or not head.may_write:
             return None
-        key = target if target.isalnum() and len(target) <= KEY_BYTES_MAX else _key(target)
+        needs_no_decoding = target.isalnum() and len(target) <= KEY_BYTES_MAX
+        key = target if needs_no_decoding else _key(target)
         if key is None or (not head.may_operate and is_operators(key)):
             return None
         end = body_at + length
@@ -327,7 +337,7 @@ class FastPath:
         return self.whole(method, problem_reply(problem, metrics, self.context.node.tls), fresh=True)
 
     def whole(self, method: str, reply: Reply, *, fresh: bool = False) -> bytes:
-        """Return the bytes of a complete reply."""
+        """Return the bytes of a complete reply. With `fresh`, the cached headers for status 200 are not used."""
         self._requests[method, ITEM, reply.status] += 1
         if reply.status == 200 and not fresh:
             front = self._head_of_ok()
@@ -349,7 +359,7 @@ class FastPath:
         """
         now = self.now()
         if now >= self._ok_until:
-            headers = self._default_headers() + self.context.standing()[:-1]
+            headers = self._default_headers() + self.context.standing()[:-1]  # the last one is X-Raft-Applied
             if headers != self._ok_headers:
                 self._ok = STATUS_LINE[200] + _lines(headers)
                 self._ok_headers = headers
@@ -399,6 +409,7 @@ class Slot:
         self.forwardable: bytes | None = None
         """The command of a write, if the node forwards writes."""
         self.forwarding: asyncio.Task[None] | None = None
+        """The task that passes `forwardable` to the leader, once forwarding has begun."""
 
     @property
     def method(self) -> str:
@@ -414,7 +425,13 @@ class Slot:
         return self.is_read != is_following_read or self.forwardable is not None
 
     def begin(self, request: Request) -> None:
-        """Pass the request to the engine. Any error becomes the reply."""
+        """Begin the request. Any error becomes the reply.
+
+        - A write goes to the engine, which calls `written` with the outcome. If this node forwards writes and
+          another node leads, the write goes to that node instead.
+        - A stale read is answered from the store, without asking the engine.
+        - Any other read waits for the engine, which calls `readable`.
+        """
         context = self.fast_path.context
         try:
             node = context.node
@@ -446,6 +463,7 @@ class Slot:
             self._reply(self.fast_path.not_begun(self.method, error))
 
     def written(self, outcome: WriteOutcome | Refusal) -> None:
+        """Reply with the engine's outcome of a write, or forward the write if it was refused for lack of leadership."""
         if isinstance(outcome, WriteOutcome):
             self.reply = self.fast_path.written(outcome)
             self.answered()
@@ -470,6 +488,7 @@ class Slot:
             self._reply(fast_path.problem("PUT", problem))
 
     def readable(self, outcome: Outcome) -> None:
+        """Read the key if the engine has allowed the read, or else reply with the engine's refusal."""
         if not isinstance(outcome, ReadOutcome):
             assert isinstance(outcome, Refusal), outcome
             self.reply = self.fast_path.problem("GET", unreadable(outcome))

@@ -134,11 +134,11 @@ async def fetch(call: Call) -> Reply:
         return await _fetch_stream(call, kept, backup)
     tag = backup.sha256.encode()
     etag = (b"etag", b'"%b"' % tag)
-    wanted = read_preconditions(call.fields)
-    if wanted is not None and not wanted.match(tag):
+    preconditions = read_preconditions(call.fields)
+    if preconditions is not None and not preconditions.match(tag):
         detail = f"the backup is {backup.sha256}"
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=(etag,))
-    if wanted is not None and not wanted.none_match(tag):
+    if preconditions is not None and not preconditions.none_match(tag):
         return Reply(304, headers=(etag,))
     size = backup.size_bytes
     part = wanted_range(call.fields, size, tag)

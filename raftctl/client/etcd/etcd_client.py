@@ -10,7 +10,7 @@ import functools
 import statistics
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -39,6 +39,8 @@ from raftctl.text import counted, human_bytes, listed
 
 _POLL_S: Final = 1.0
 """The interval between two polls of `listen`."""
+_PRESENT_REVISION: Final = 0
+"""In a request for a hash, this stands for whichever revision the member has."""
 _TRIES_MAX: Final = 4
 """The most attempts to compare hashes. A compaction between two replies makes their hashes incomparable."""
 _CALL_S: Final = 5.0
@@ -51,6 +53,18 @@ _SETTLED_S: Final = 8.0
 """The time for which adding a member is retried. etcd refuses a new member for 5 s after another has returned."""
 _TEMPORARY_ERRORS: Final = frozenset({"no_leader", "not_leader", "unreachable", "refused", "outcome_unknown"})
 """After these errors the same call may soon be accepted."""
+
+
+class _Positions(NamedTuple):
+    """How far some members have come.
+
+    Attributes:
+        resting_at: The index that all have committed and applied, or None if they differ or one does not answer.
+        lowest_revision: The lowest revision of those that answer.
+    """
+
+    resting_at: int | None
+    lowest_revision: int
 
 
 class EtcdClient:
@@ -128,7 +142,7 @@ class EtcdClient:
         A member whose hash cannot be compared with the others has an error. Without `at`, the attempts alternate
         between two revisions, because each can fail:
 
-        - The present revision, which etcd calls 0, gives comparable hashes only while nothing is written. It is
+        - The present revision gives comparable hashes only while nothing is written. It is
           tried first if the members are *at rest*: all have committed and applied the same entry. This finds a
           member that has skipped or repeated the last entries, which equals the others at the lowest revision.
         - The lowest revision of the members works under load, but not if it is the revision of a compaction. For
@@ -142,27 +156,26 @@ class EtcdClient:
         hashes: dict[int, DigestReply | CtlError] = {}
         asks_present = False
         for attempt in range(_TRIES_MAX):
-            resting_at, lowest_revision = self._positions(nodes)
-            if at is None:
-                asks_present = (resting_at is not None) if attempt == 0 else not asks_present
-            revision = 0 if asks_present else (at or lowest_revision)
+            before = self._positions(nodes)
+            was_at_rest = before.resting_at is not None
+            if at is not None:
+                revision = at or before.lowest_revision
+            else:
+                asks_present = was_at_rest if attempt == 0 else not asks_present
+                revision = _PRESENT_REVISION if asks_present else before.lowest_revision
             replies = ask_each(functools.partial(ask, revision), nodes)
-            has_rested = resting_at is not None and self._positions(nodes)[0] == resting_at
-            hashes = _comparable(replies, is_at_rest=has_rested)
-            if not any(isinstance(reply, CtlError) and reply.code == "digest_not_available" for reply in hashes.values()):
+            stayed_at_rest = was_at_rest and self._positions(nodes).resting_at == before.resting_at
+            hashes = _comparable(replies, is_at_rest=stayed_at_rest)
+            error_codes = [reply.code for reply in hashes.values() if isinstance(reply, CtlError)]
+            if "digest_not_available" not in error_codes:
                 break
         return hashes
 
-    def _positions(self, nodes: Sequence[int]) -> tuple[int | None, int]:
-        """Return two facts about these members.
-
-        The first is the index that all have committed and applied, or None if they differ or one does not answer.
-        The second is the lowest revision of those that answer.
-        """
+    def _positions(self, nodes: Sequence[int]) -> _Positions:
         statuses = [one for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
         indexes = {one.applied for one in statuses} | {one.committed for one in statuses}
         resting_at = indexes.pop() if len(statuses) == len(nodes) and len(indexes) == 1 else None
-        return resting_at, min((one.header.revision for one in statuses), default=0)
+        return _Positions(resting_at, lowest_revision=min((one.header.revision for one in statuses), default=0))
 
     def hashes(self, observed: Observation, wait_s: float) -> tuple[dict[int, str], str]:
         """Return the hash of each voter that answers, and why some of these hashes are missing."""
@@ -399,6 +412,7 @@ class EtcdClient:
         return True
 
     def _compact_again(self, upto: int) -> None:
+        """Repeat a request whose reply was lost. A second lost reply becomes `not_observed`."""
         try:
             self._compact(upto)
         except CtlError as error:
