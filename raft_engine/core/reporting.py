@@ -135,8 +135,10 @@ def _has_removed_itself(state: RaftState) -> bool:
     """
     me = state.me.node_id
     stored = state.effective
-    is_own = stored.log_id.node_id == me and stored.log_id.index <= state.committed
-    return is_own and not stored.membership.names(me) and state.leader is None and state.known_leader in {None, me}
+    has_committed_own_entry = stored.log_id.node_id == me and stored.log_id.index <= state.committed
+    if not has_committed_own_entry or stored.membership.names(me):
+        return False
+    return state.leader is None and state.known_leader in {None, me}
 
 
 def _reverted(state: RaftState, progress: Progress) -> Alarm:
@@ -146,15 +148,18 @@ def _reverted(state: RaftState, progress: Progress) -> Alarm:
     node_id = progress.peer.node_id
     is_voter = state.membership.is_voter(progress.peer)
     command = "raftctl rejoin-node" if is_voter else "raftctl trigger allow-next-revert --to"
-    if progress.replaced_by:
-        detail = f"node {node_id} returned with an empty data directory (incarnation {progress.replaced_by[:8]})"
-    elif progress.rolled_back:
-        detail = f"node {node_id} is refused, because {progress.rolled_back}"
-    else:
-        detail = f"node {node_id} lost entries up to {progress.promised} that it had acknowledged"
-    if progress.replaced_by:
+    if progress.replaced_by:  # its directory is empty already
         hint = Hint(run("", command, node_id))
     else:
         empty_it = f"stop node {node_id}, move its data directory away, start it with an empty one"
         hint = Hint(empty_it, run("then", command, node_id))
-    return Alarm("node_reverted", f"{detail}; it is fenced and counts for no quorum", hint, node_id)
+    return Alarm("node_reverted", f"{_how_reverted(progress)}; it is fenced and counts for no quorum", hint, node_id)
+
+
+def _how_reverted(progress: Progress) -> str:
+    node_id = progress.peer.node_id
+    if progress.replaced_by:
+        return f"node {node_id} returned with an empty data directory (incarnation {progress.replaced_by[:8]})"
+    if progress.rolled_back:
+        return f"node {node_id} is refused, because {progress.rolled_back}"
+    return f"node {node_id} lost entries up to {progress.promised} that it had acknowledged"

@@ -2,6 +2,9 @@
 
 This module keeps the credentials, chooses a member, and turns the member's refusals
 into exceptions.
+
+A call has two encodings. The *exact* form (`values/exact.py`) is tried first. The *plain* form
+(`values/plain.py`) is for older members, which refuse the exact form as malformed.
 """
 
 from __future__ import annotations
@@ -77,8 +80,9 @@ _LASTING: Final = (AccessDenied, ConfigError, TransportError)
 _CA_HINT: Final = "ca_file must name the cluster's CA"
 _CERTIFICATE_HINT: Final = "check that this is the management port, and that cert_file and key_file belong to this cluster"
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
+"""The codes with which a member says that it cannot serve a request. It has carried out nothing, so a retry is safe."""
 _BUSY: Final = frozenset({"overloaded", "too_many_connections", "request_timeout"})
-"""The codes with which a member says that it has not carried out a request, so that a retry is safe."""
+"""The codes with which a member says that it is too busy for a request. A retry is safe here too."""
 
 
 class _Problem(msgspec.Struct):
@@ -294,18 +298,19 @@ class Endpoints:
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
         at = self._at
+        current_url = self._urls[at]
         is_idle_poll = watch_s and self._is_idle
-        leader = self._leader.url if to_leader and not is_idle_poll else None
-        url = leader or self._urls[at]
-        if watch_s > LEADER_WATCH_S and url != self._urls[at]:
+        leader_url = self._leader.url if to_leader and not is_idle_poll else None
+        url = leader_url or current_url
+        if watch_s > LEADER_WATCH_S and url != current_url:
             watch_s = LEADER_WATCH_S
             body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
         self._failed.pop(url, None)
         limit_s = max(limit_s, 0.05)
         try:
-            # Try the exact form first. A member that needs the plain form refuses it as malformed.
-            response = None
-            if plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0):
+            response = None  # stays None unless the member accepts the exact form
+            tries_exact = plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0)
+            if tries_exact:
                 exact = body | {"version": PLAIN_VERSION + 1}
                 response = await self._send(link, url, path, exact, limit_s, watch_s)
                 while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
@@ -336,7 +341,8 @@ class Endpoints:
     def _leave(self, link: _Link, url: str, at: int, error: RaftError) -> None:
         """Avoid a URL that has failed. `at` is the position in the URLs at which the request began."""
         failure = error.__cause__
-        self._leader.leave(url, hangs=isinstance(failure, NoResponseError) and isinstance(failure.__cause__, TimeoutError))
+        timed_out = isinstance(failure, NoResponseError) and isinstance(failure.__cause__, TimeoutError)
+        self._leader.leave(url, hangs=timed_out)
         if url == self._urls[at]:
             self._at = (at + 1) % len(self._urls)
         if link.stamps != self._access.stamps():  # a token or certificate was renewed
@@ -386,9 +392,10 @@ class Endpoints:
             return _responses_in(response, len(bodies))
 
         try:
-            if watch_s or len(body["data"]) > BATCHED_BYTES_MAX or time.monotonic() < self._alone_until.get(url, 0):
+            goes_alone = watch_s or len(body["data"]) > BATCHED_BYTES_MAX or time.monotonic() < self._alone_until.get(url, 0)
+            if goes_alone:
                 return await request(path, body)
-            destination = link, loop, url, path, limit_s
+            destination = link, loop, url, path, limit_s  # only calls that agree in all of these share a request
             response = await self._batches.exchange(destination, body, request_all)
             if response is None:  # the batch was refused
                 response = await request(path, body)
@@ -444,11 +451,13 @@ def _responses_in(batch: Response, count: int) -> list[Response]:
 
 def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
     """Return the cause of `error` if the cause is a refused TLS handshake. No request was read then."""
-    while error is not None and not (isinstance(error, ssl.SSLError) and hasattr(error, "reason")):
-        error = error.__cause__ or error.__context__  # aiohttp's own `SSLError` has no reason
-    reason = getattr(error, "reason", None) or ""
-    is_refusal = any(word in reason for word in ("CERTIFICATE", "UNKNOWN_CA", "WRONG_VERSION", "HANDSHAKE"))
-    return error if is_refusal and isinstance(error, ssl.SSLError) else None
+    while error is not None:
+        if isinstance(error, ssl.SSLError) and hasattr(error, "reason"):  # aiohttp's own `SSLError` has no reason
+            reason = error.reason or ""
+            is_refusal = any(word in reason for word in ("CERTIFICATE", "UNKNOWN_CA", "WRONG_VERSION", "HANDSHAKE"))
+            return error if is_refusal else None
+        error = error.__cause__ or error.__context__
+    return None
 
 
 def _problem(response: Response) -> _Problem:

@@ -158,21 +158,31 @@ class RemoteClient:
                 raise
             detail = f"{error}; clients can write after every initial member has started at least once"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-        return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value) if data == OPEN else reply)
+        if data == OPEN:
+            return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value))
+        return WriteOutcome(BEFORE_LOG, reply)
 
     async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
-        """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`."""
+        """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`.
+
+        A query of the application carries a random *ticket* in its field `now_ms`. By that ticket, a member
+        recognises a further attempt of a query that it is still running (`slow_queries.py`).
+        """
         watch_until = time.monotonic() + watch_s
         stay_until = time.monotonic() + PATIENCE * timeout_s
         data = request.data
-        if not request.method.is_built_in and isinstance(call := decode_any_call(data), ExactCall):
-            data = msgspec.structs.replace(call, now_ms=secrets.randbits(63)).encoded()  # the ticket of slow_queries.py
+        if not request.method.is_built_in:
+            call = decode_any_call(data)
+            if isinstance(call, ExactCall):
+                ticket = secrets.randbits(63)
+                data = msgspec.structs.replace(call, now_ms=ticket).encoded()
 
         async def send(query: bytes, limit_s: float) -> Reply:
             left_s = max(0.0, watch_until - time.monotonic())
             if left_s:  # a long poll is sent without the ticket, with which a member would answer at once
                 query = request.data
-            body: dict[str, object] = {"data": query, "unless": unless, "watch_ms": int(left_s * 1000 + 0.999)}
+            watch_ms = int(left_s * 1000 + 0.999)  # rounded up
+            body: dict[str, object] = {"data": query, "unless": unless, "watch_ms": watch_ms}
             endpoints = self._process.get().endpoints
             post = functools.partial(
                 endpoints.post,
@@ -196,7 +206,9 @@ class RemoteClient:
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-        if unless and reply.value != unless and fingerprint(reply.value) == unless:
+        # An older member does not recognise a hash in `unless`, and returns the unchanged result at once.
+        is_unchanged_large_result = unless and reply.value != unless and fingerprint(reply.value) == unless
+        if is_unchanged_large_result:
             await self.style.sleep(min(watch_s, REPEAT_S))
         return reply
 

@@ -20,13 +20,17 @@ from raft_engine.types.deploys import SetAside
 def set_aside(state: State, members: Collection[int]) -> SetAside | None:
     """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
     programs = state.programs.in_force(members)
-    of_members = [program for node, program in programs.items() if node != EXPECTED]
-    missing = {node: _state_missing_in(state, program, of_members) for node, program in programs.items()}
-    attributes = sorted(set[str]().union(*missing.values()))
+    program_by_node = {node: program for node, program in programs.items() if node != EXPECTED}
+    prepared_program = programs.get(EXPECTED)  # the version that was given to `prepare_deploy`, if any
+
+    member_programs = [*program_by_node.values()]
+    missing_by_node = {node: _missing_in(state, program, member_programs) for node, program in program_by_node.items()}
+    missing_in_prepared = set[str]() if prepared_program is None else _missing_in(state, prepared_program, member_programs)
+    attributes = sorted(missing_in_prepared.union(*missing_by_node.values()))
     if not attributes:
         return None
-    is_prepared = bool(missing.pop(EXPECTED, None))
-    lacking = [node for node, names in missing.items() if names]
+    is_prepared = bool(missing_in_prepared)
+    lacking = [node for node, names in missing_by_node.items() if names]
     detail, hint = _described(attributes, lacking, is_prepared=is_prepared)
     return SetAside(attributes, lacking, is_prepared, detail, hint)
 
@@ -49,12 +53,23 @@ def _described(attributes: list[str], lacking: list[int], *, is_prepared: bool) 
     return detail, "; ".join(remedies)
 
 
-def _state_missing_in(state: State, program: Program, others: list[Program]) -> set[str]:
-    """Return the attributes that commands of the other programs use, and that `program` lacks."""
-    return {name for other in others for name in other.missing_in(program) if _is_state(state, other, name)}
+def _missing_in(state: State, program: Program, member_programs: list[Program]) -> set[str]:
+    """Return the attributes that the members' commands use, and that `program` lacks."""
+    missing: set[str] = set()
+    for owner in member_programs:
+        missing.update(name for name in owner.missing_in(program) if _is_used_by_commands(state, owner, name))
+    return missing
 
 
-def _is_state(state: State, program: Program, name: str) -> bool:
-    """Return whether commands use an attribute. A cache or a lock may be missing on some members for good."""
-    is_named = name in program.attributes or name in program.changed_attributes
-    return name not in program.unstorable and (is_named or name in state.tracker.used or name in state.foreign)
+def _is_used_by_commands(state: State, owner: Program, name: str) -> bool:
+    """Return whether commands use the attribute `name` of the program `owner`.
+
+    Only such an attribute is worth reporting. Others, such as a cache, may differ between the members permanently.
+    """
+    if name in owner.unstorable:  # no snapshot can hold it, so it is not replicated
+        return False
+    if name in owner.attributes or name in owner.changed_attributes:
+        return True
+    # The program does not show every use. This node also tracks the attributes that its own commands
+    # use, and keeps in `foreign` the replicated attributes that only other versions have.
+    return name in state.tracker.used or name in state.foreign

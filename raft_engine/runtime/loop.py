@@ -398,7 +398,8 @@ class EngineLoop:
             return
         for call in calls_in(self._directory):
             waited_ms = call.waited_ms(ran_ms(self._core.state, now))
-            self._events.append(DiskWaited(str(call.path or "its log output"), waited_ms))
+            waited_for = str(call.path or "its log output")  # a call without a path writes the process's log output
+            self._events.append(DiskWaited(waited_for, waited_ms))
         was_stalled = self._is_stalled
         self._is_stalled = bool(self._core.state.stall)
         if (was_stalled or self._is_stalled) and isinstance(self._state_machine, DiskStore):
@@ -550,9 +551,12 @@ class EngineLoop:
 
     def outline(self) -> Outline | RaftMetrics:
         """Return the current outline. In another thread, or after the end, return the complete metrics."""
-        return self._engine.outline() if self._final is None and not self.home.is_elsewhere else self.watch.current()
+        if self._final is not None or self.home.is_elsewhere:
+            return self.watch.current()
+        return self._engine.outline()
 
     def _metrics(self) -> RaftMetrics:
+        """Return the core's metrics, with the apply worker's alarms and its progress in restoring a snapshot."""
         if self._final is not None:
             return self._final
         metrics = self._engine.metrics(now_ms())
@@ -561,9 +565,10 @@ class EngineLoop:
             hint = Hint(
                 "the log is kept and grows", run("correct the state machine or its state, then", "raftctl trigger snapshot")
             )
-            metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, Alarm("snapshot_failed", failure, hint)))
-        if rejected := self.apply_worker.points.alarms(metrics.applied):
-            metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, *rejected))
+            alarm = Alarm("snapshot_failed", failure, hint)
+            metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, alarm))
+        if point_alarms := self.apply_worker.points.alarms(metrics.applied):
+            metrics = msgspec.structs.replace(metrics, alarms=(*metrics.alarms, *point_alarms))
         restoring = self.apply_worker.restoring
         return metrics if restoring is None else msgspec.structs.replace(metrics, restoring=restoring)
 

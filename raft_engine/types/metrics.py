@@ -47,7 +47,7 @@ class ReplicationMetrics(msgspec.Struct, frozen=True):
         state: One of `probe`, `replicate`, `snapshot`, `unreachable` and `reverted`.
         last_ack_ms_ago: The age of the member's last answer, or None.
         revert_armed_ms: How long the member's permission to revert still lasts, or None if it has
-            none.
+            none. To revert is to come back with fewer entries than it had acknowledged.
         snapshot_sent_bytes: How much of a snapshot in transfer the member has received.
         snapshot_size_bytes: The size of that snapshot.
         round_trip_ms: The median time in which the member has answered the last 15 heartbeats. It is None
@@ -140,7 +140,8 @@ class RaftMetrics(msgspec.Struct, frozen=True):
         fatal: The error that stopped the engine, or None.
         out_of_service: Why the node serves no reads or writes although it runs, or "". Its state
             machine is damaged, or is not verified yet.
-        snapshot_is_point: Whether the newest snapshot is a point, which has no copy of the data.
+        snapshot_is_point: Whether the newest snapshot is a point. A point has no copy of the data,
+            and only names the last entry that is safely stored in the state machine's own files.
         waiting_ms: On the leader, how long the oldest entry that each member has not stored has
             waited. For the leader itself, a committed entry waits until it is applied.
         stalled_members: On the leader, the members whose wait has reached `stall_timeout_ms`, and

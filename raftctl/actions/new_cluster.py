@@ -73,38 +73,44 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     statuses = _statuses(session, members)
     # The new cluster's id follows from the backup and the first node. A node that already has that id got this backup.
     id_if_first = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
-    begun = [node for node, status in statuses.items() if status.cluster_id == id_if_first[node]]
-    first = begun[0] if begun else next(iter(members))
+    with_backup = [node for node, status in statuses.items() if status.cluster_id == id_if_first[node]]
+    has_begun = bool(with_backup)
+    first = with_backup[0] if has_begun else next(iter(members))
     cluster_id = id_if_first[first]
     cluster = statuses[first].cluster
     to_add = sorted(members.keys() - {first, *_voters_of(cluster_id, statuses)})
 
     findings = member_rules(members, statuses, cluster_id, file)
-    signs = SignsOfLife() if begun else _neighbours(session, summary, members)
+    signs = SignsOfLife() if has_begun else _neighbours(session, summary, members)
     findings.append(no_living_cluster(members, signs, cluster_id, session.settings.context_name))
     findings.append(room_for_backup(statuses, first, summary.size_bytes))
 
-    doing = "finish restoring" if begun else "create"
+    doing = "finish restoring" if has_begun else "create"
     source = f"a backup of {printable(summary.about.cluster)}"
-    upload = f"skip the upload: node {first} already has this backup" if begun else f"send the backup to node {first}"
-    steps = [f"backup: {summary.text}", upload]
-    if to_add:
-        steps.append(f"add {node_list(to_add, 'as a voter', 'as voters')}")
     return RestorePlan(
         name="restore",
         what=f"{doing} cluster {printable(cluster)} on {node_list(sorted(members))} from {source}",
         cluster=cluster,
         tier=Tier.MODERATE,
         findings=findings,
-        steps=steps,
+        steps=_restore_steps(summary, first, to_add, has_begun=has_begun),
         details={"cluster": cluster, "members": sorted(members), "backup": summary.data},
         file=file,
         checksum=checksum,
         first=first,
         cluster_id=cluster_id,
-        has_begun=bool(begun),
-        has_work=not begun or any(node not in statuses[first].membership.voters for node in to_add),
+        has_begun=has_begun,
+        has_work=not has_begun or any(node not in statuses[first].membership.voters for node in to_add),
     )
+
+
+def _restore_steps(summary: Summary, first: int, to_add: list[int], *, has_begun: bool) -> list[str]:
+    """Return the steps as the plan lists them."""
+    upload = f"skip the upload: node {first} already has this backup" if has_begun else f"send the backup to node {first}"
+    steps = [f"backup: {summary.text}", upload]
+    if to_add:
+        steps.append(f"add {node_list(to_add, 'as a voter', 'as voters')}")
+    return steps
 
 
 def _voters_of(cluster_id: str, statuses: Mapping[int, NodeStatus]) -> Sequence[int]:
@@ -255,6 +261,7 @@ def upload_backup(session: Session, plan: RestorePlan) -> Observation:
 
 
 def _send(session: Session, plan: RestorePlan, file: BinaryIO) -> str:
+    """Send the parts of the backup that the first node lacks, and return the id of the cluster that it creates."""
     size = file.seek(0, 2)
     file.seek(max(size - _CHECKSUM_BYTES, 0))
     if file.read() != plan.checksum:

@@ -23,14 +23,17 @@ def await_last_entry(observed: Observation, observe: Callable[[], Observation], 
 
     A member that is reported as stalled is no longer awaited. A member that still lacks the entry after `limit_s`
     is added to the stalled members of the result.
+
+    A new leader may have replaced the entry. So in each term, the awaited entry is the leader's last one at the
+    first poll of that term.
     """
     limit = Deadline(limit_s)
-    last_by_term: dict[int, int] = {}  # the awaited index; a new leader may have replaced the entry, so it sets its own
+    awaited_by_term: dict[int, int] = {}
     lacking: list[int] = []
     while True:
         if (leader := observed.leader) is not None:  # during an election, the same members are awaited
-            last = last_by_term.setdefault(leader.term, index_of(leader.last_log))
-            lacking = [node for node, index in leader.positions.items() if index < last and observed.is_up(node)]
+            awaited = awaited_by_term.setdefault(leader.term, index_of(leader.last_log))
+            lacking = [node for node, index in leader.positions.items() if index < awaited and observed.is_up(node)]
         may_progress = leader is not None or observed.quorum.reached
         if not lacking or not may_progress or not limit.again(_POLL_EVERY_S):
             break
@@ -54,7 +57,7 @@ class ProgressSampler:
         A single poll cannot show progress. So the first call goes on polling while a member lacks the last entry.
         """
         begun_ms = time.monotonic() * 1000
-        is_first = not self._waits
+        is_first_sample = not self._waits  # false in the calls that `await_last_entry` makes, so they only poll
         observed = poll()
         leader = observed.leader
         if leader is None or leader.waiting_ms:
@@ -66,6 +69,6 @@ class ProgressSampler:
         stalled = stalled_members(waiting_ms, STALL_TIMEOUT_MS, leader.node_id, serves=not leader.out_of_service)
         observed = observed.with_leader(waiting_ms=waiting_ms, stalled_members=stalled)
         limit_s = self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)
-        if is_first and limit_s >= _LEAST_WAIT_S:
+        if is_first_sample and limit_s >= _LEAST_WAIT_S:
             return await_last_entry(observed, lambda: self.observe(poll), limit_s)
         return observed

@@ -170,6 +170,10 @@ def _export_to_file(session: Session, prefix: bytes, path: Path) -> dict[str, in
 
 
 def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> dict[str, int]:
+    """Pass the lines of an export to `write`, and return the JSON fields `keys` (their number) and `consistent`.
+
+    If nobody reads the output any more, the export ends early, and `consistent` is left out.
+    """
     before = _committed(session)
     total = count_keys(session, prefix)
     writer = ExportWriter(write)
@@ -227,13 +231,13 @@ def import_keys(
                     changes.add(Change(key, value, revision))
         session.deadline.restart()
         cluster = session.observe_with_leader().cluster
-        is_most = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
+        replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
         remarks = _lines({"left unchanged": kept, _LEFT_OUT: own})
         plan = Plan(
             name="import_keys",
             what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",
             cluster=cluster,
-            tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=is_most).tier,
+            tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
             has_work=changes.count > 0,
             findings=[_whole_export(session, completeness, name)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
@@ -269,6 +273,7 @@ def _with_present(
     page: KeyPage | None = None
     present: dict[bytes, tuple[bytes, int]] = {}
     for key, value in rows:
+        # Read on until the page reaches `key`. The last page, which has no `next`, covers all further keys.
         while page is None or (page.next is not None and page.next < key):
             end_of_page = b"" if page is None else page.next or b""
             just_before_key = key[:-1]  # a prefix sorts before the key, and a page begins after its start key
@@ -282,6 +287,7 @@ def _lines(keys: dict[str, Keys]) -> list[str]:
 
 
 def _writer(session: Session, prefix: str = "") -> KeyWriter:
+    """Return a writer of keys, and record the command with which the operator can check its effect."""
     arguments = [prefix] if prefix else []
     session.changes.check_with = Command("kv list", *arguments, count=True)
     return KeyWriter(session)

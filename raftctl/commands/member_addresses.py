@@ -118,25 +118,37 @@ def _check_distinct(nodes: list[int]) -> None:
 
 
 def _ask(session: Session, named: _Named) -> tuple[int, Address]:
+    """Return the id and the addresses of a node: the typed ones if they are complete, else those that it advertises."""
     endpoints = session.settings.endpoints_or_none
     scheme = endpoints[0].partition(":")[0] if endpoints else "http"
-    url = endpoint_url(named.url, scheme=scheme)
-    asked = with_https(url) if session.settings.always_tls else url
-    client = session.engine_at([asked])
+    typed_url = endpoint_url(named.url, scheme=scheme)
+    asked_url = with_https(typed_url) if session.settings.always_tls else typed_url
+    client = session.engine_at([asked_url])
     if named.node is None or not named.raft:
-        node, address = _advertised(_await_status(session, client, asked), asked)
-        if named.node not in {None, node}:
-            raise usage(f"node {node} answers at {asked}, not node {named.node}", "give only the host, without an id")
-        return node, address
-    status = client.statuses_at([asked])[asked]
-    if isinstance(status, NodeStatus) and status.node_id != named.node:
-        session.output.warn(f"node {status.node_id} answers at {asked}, not node {named.node}")
-    elif isinstance(status, CtlError) and _is_not_trusted(status):
-        session.output.warn(status.message, status.hint)
-    if url != asked and _requires_tls(session, status):
-        session.output.note(f"TLS is required, so node {named.node} gets the URL {asked}")
-        url = asked
-    return named.node, Address(named.raft, url)
+        return _ask_for_addresses(session, client, asked_url, named.node)
+
+    # Everything was typed, so the node need not answer.
+    answer = client.statuses_at([asked_url])[asked_url]
+    if isinstance(answer, NodeStatus) and answer.node_id != named.node:
+        session.output.warn(f"node {answer.node_id} answers at {asked_url}, not node {named.node}")
+    elif isinstance(answer, CtlError) and _is_not_trusted(answer):
+        session.output.warn(answer.message, answer.hint)
+    if typed_url != asked_url and _requires_tls(session, answer):
+        session.output.note(f"TLS is required, so node {named.node} gets the URL {asked_url}")
+        return named.node, Address(named.raft, asked_url)
+    return named.node, Address(named.raft, typed_url)
+
+
+def _ask_for_addresses(session: Session, client: HttpClusterClient, url: str, typed_id: int | None) -> tuple[int, Address]:
+    """Return the id and the addresses that the node at `url` advertises.
+
+    Raises:
+        CtlError: The node does not answer, does not report its addresses, or has another id than the typed one.
+    """
+    node, address = _advertised(_await_status(session, client, url), url)
+    if typed_id not in {None, node}:
+        raise usage(f"node {node} answers at {url}, not node {typed_id}", "give only the host, without an id")
+    return node, address
 
 
 def _is_not_trusted(error: CtlError) -> bool:

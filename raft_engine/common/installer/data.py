@@ -149,36 +149,55 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
     `cleanup` holds the lock of data that will be moved.
     """
     path = ETC / settings["data_dir"]
-    name = f"{request.cluster.lower()}-{request.node}"
     target = directory_of(settings)
     if _needs_link(path):
         changes.add(f"link {path} to {target}", partial(link, path, target))
-    home = ROOT / os.path.expanduser(f"~{os.environ.get('SUDO_USER', '')}").lstrip("/")  # noqa: PTH111 (never raises)
-    source = Path(request.directory or home / name, "data").resolve()
+    source = _foreground_data(request)
     changes.report.has_data = _has_data(request, target)
-    data_elsewhere = None
-    if not changes.report.has_data:
-        places = (source, *ROOT.glob(f"home/*/{name}/data"))
-        data_elsewhere = next((place for place in places if _has_data(request, place)), None)
-    # Only the caller's own data is moved, and only into the empty directory of a new service.
-    may_move = data_elsewhere == source and is_new and _names_in(target) <= {_INCOMING}
-    if data_elsewhere and not may_move:
-        raise InstallError(
-            f"the node's data is in {data_elsewhere}; to use it, disable and stop the service, empty {target}, "
-            f"and install as the owner of {data_elsewhere.parent}; to give it up, rename it"
-        )
+    must_move = not changes.report.has_data and _must_move(request, source, target, is_new=is_new)
     if not is_new:
         return
-    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*")) if data_elsewhere else 0
+    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*")) if must_move else 0
     require_space(target, _SPACE_BYTES + moved_bytes)
-    if data_elsewhere:
+    if must_move:
         _lock(source, cleanup)
-    if data_elsewhere or (target / _INCOMING).exists():  # the latter is left by a move that was killed
+    if must_move or (target / _INCOMING).exists():  # the latter is left by a move that was killed
         changes.report.has_data = True
-        changes.add(f"move the data from {source} to {target}", partial(_move, data_elsewhere, target))
+        changes.add(f"move the data from {source} to {target}", partial(_move, source if must_move else None, target))
     else:
         _check_own(request, target)
     put_access(target, changes)
+
+
+def _folder_name(request: Request) -> str:
+    """Return the name of the node's directory in a user's home."""
+    return f"{request.cluster.lower()}-{request.node}"
+
+
+def _foreground_data(request: Request) -> Path:
+    """Return where the node's data is if the caller has run the node in the foreground."""
+    home = ROOT / os.path.expanduser(f"~{os.environ.get('SUDO_USER', '')}").lstrip("/")  # noqa: PTH111 (never raises)
+    return Path(request.directory or home / _folder_name(request), "data").resolve()
+
+
+def _must_move(request: Request, source: Path, target: Path, *, is_new: bool) -> bool:
+    """Return whether `target`, which has no data, gets the data in the caller's directory `source`.
+
+    Only the caller's own data is moved, and only into the empty directory of a new service.
+
+    Raises:
+        InstallError: The node has data in `source` or in some user's home, and that data may not be moved.
+    """
+    places = (source, *ROOT.glob(f"home/*/{_folder_name(request)}/data"))
+    found = next((place for place in places if _has_data(request, place)), None)
+    if found is None:
+        return False
+    if found == source and is_new and _names_in(target) <= {_INCOMING}:
+        return True
+    raise InstallError(
+        f"the node's data is in {found}; to use it, disable and stop the service, empty {target}, "
+        f"and install as the owner of {found.parent}; to give it up, rename it"
+    )
 
 
 def _lock(source: Path, cleanup: ExitStack) -> None:

@@ -102,16 +102,20 @@ class Frozen:
         stack = [(self._root, self._children(self._root))]
         seen = set[int]()
         while stack:
-            child = next(stack[-1][1], None)
+            parent, children_left = stack[-1]
+            child = next(children_left, None)  # None is a leaf, so it is never among the children
             if child is None:
-                yield stack.pop()[0]
+                stack.pop()
+                yield parent
             elif id(child) not in seen:
                 seen.add(id(child))
                 stack.append((child, self._children(child)))
 
     def _hash(self, item: object) -> bytes:
         copy = self._contents[id(item)]
-        tokens: Iterator[Any] = map(self._token, chain(*sorted(copy.items())) if type(copy) is dict else copy)
+        # The fields of a record are hashed in the order of their names, each name followed by its value.
+        values = chain(*sorted(copy.items())) if type(copy) is dict else copy
+        tokens: Iterator[Any] = map(self._token, values)
         if isinstance(item, set | frozenset):
             tokens = sorted_in_slices((frame_of([token]) for token in tokens), lambda _: None)
         name = "set" if type(item) is SortedSet else type(item).__qualname__

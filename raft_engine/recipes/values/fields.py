@@ -26,6 +26,8 @@ EXTRA = "x"
 """The marks of an object's attributes: a field with data, a field at its default, and not a field."""
 NO_DEFAULT: Final = object()
 _PRIVATE: Final = "__pydantic_private__"
+_Declaration = tuple[str, Any, Any]
+"""The name of a field, its default or `NO_DEFAULT`, and its factory or None."""
 
 
 class Field(NamedTuple):
@@ -68,42 +70,68 @@ def field_names(cls: type) -> list[str]:
     return [name for name, _, _ in _declarations(cls)]
 
 
-def _declarations(cls: Any) -> Iterator[tuple[str, Any, Any]]:
-    """Yield name, default and factory of each field."""
+def _declarations(cls: Any) -> Iterator[_Declaration]:
+    """Yield the declaration of each field, whichever library the class is made with."""
     if dataclasses.is_dataclass(cls):
-        for field in dataclasses.fields(cls):
-            default = NO_DEFAULT if field.default is dataclasses.MISSING else field.default
-            factory = None if field.default_factory is dataclasses.MISSING else field.default_factory
-            # Leave out a field that the generated `__init__` does not set, because an instance may lack it.
-            if field.init or factory or (default is not NO_DEFAULT and "__slots__" in vars(cls)):
-                yield field.name, default, factory
+        yield from _dataclass_declarations(cls)
     elif issubclass(cls, msgspec.Struct):
-        # The defaults belong to the last fields.
-        defaults = dict(zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False))
-        for name in cls.__struct_fields__:
-            value = defaults.get(name, msgspec.NODEFAULT)
-            yield name, NO_DEFAULT if value is msgspec.NODEFAULT else value, getattr(value, "factory", None)
-    for own in getattr(cls, "__attrs_attrs__", ()):
-        is_nothing = type(own.default).__name__ == "_Nothing"
-        if own.init or not is_nothing:
-            yield own.name, NO_DEFAULT if is_nothing else own.default, getattr(own.default, "factory", None)
+        yield from _struct_declarations(cls)
+    yield from _attrs_declarations(cls)
+    yield from _pydantic_declarations(cls)
+
+
+def _dataclass_declarations(cls: Any) -> Iterator[_Declaration]:
+    """Yield the fields that the generated `__init__` sets. An instance may lack the others."""
+    for field in dataclasses.fields(cls):
+        default = NO_DEFAULT if field.default is dataclasses.MISSING else field.default
+        factory = None if field.default_factory is dataclasses.MISSING else field.default_factory
+        # Without slots, the default of a field with `init=False` is only an attribute of the class.
+        if field.init or factory or (default is not NO_DEFAULT and "__slots__" in vars(cls)):
+            yield field.name, default, factory
+
+
+def _struct_declarations(cls: Any) -> Iterator[_Declaration]:
+    # The defaults belong to the last fields.
+    defaults = dict(zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False))
+    for name in cls.__struct_fields__:
+        value = defaults.get(name, msgspec.NODEFAULT)
+        default = NO_DEFAULT if value is msgspec.NODEFAULT else value
+        yield name, default, getattr(value, "factory", None)
+
+
+def _attrs_declarations(cls: Any) -> Iterator[_Declaration]:
+    for attribute in getattr(cls, "__attrs_attrs__", ()):
+        has_default = type(attribute.default).__name__ != "_Nothing"  # the type of `attrs.NOTHING`
+        if attribute.init or has_default:
+            default = attribute.default if has_default else NO_DEFAULT
+            yield attribute.name, default, getattr(attribute.default, "factory", None)
+
+
+def _pydantic_declarations(cls: Any) -> Iterator[_Declaration]:
     for name, info in model_fields(cls).items():
-        yield name, NO_DEFAULT if info.is_required() else info.default, info.default_factory
+        default = NO_DEFAULT if info.is_required() else info.default
+        yield name, default, info.default_factory
 
 
 def _field(annotation: Any, default: Any, factory: Any) -> Field:
     """Describe a field. A factory is tried out, to learn whether it returns the same default each time."""
     if factory is None:
         return Field(annotation, default, None if default is NO_DEFAULT else lambda: default)
-    first = NO_DEFAULT
     try:
         first = factory()
+    except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
+        return Field(annotation, NO_DEFAULT, None)
+    return Field(annotation, first if _is_constant(factory, first) else NO_DEFAULT, factory)
+
+
+def _is_constant(factory: Any, first: object) -> bool:
+    """Return whether a factory that has returned `first` can be trusted to return an equal value each time."""
+    try:
         # Two equal numbers, strings or times prove nothing, because a clock may not have moved.
         may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
-        is_constant = not may_vary and rank(first) == rank(factory())
-    except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
-        return Field(annotation, NO_DEFAULT, None if first is NO_DEFAULT else factory)
-    return Field(annotation, first if is_constant else NO_DEFAULT, factory)
+        return not may_vary and rank(first) == rank(factory())
+    except Exception:  # noqa: BLE001 (the second call has failed, or the values cannot be compared)
+        return False
 
 
 def marks_of(cls: type, fields: dict[str, Any]) -> str:
@@ -125,8 +153,9 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
     """Return `fields`, with copies of the defaults for the fields that were added to the class later.
 
     Args:
-        is_old: Whether the data has a form of 0.3.0 or earlier, and must open as it did there. Any
-            factory is then called, and only a dataclass or struct needs a default.
+        is_old: Whether the data has a form of 0.3.0 or earlier, and must open as it did there. A new
+            field without a constant default then causes only a warning. It gets the result of its
+            factory, or else stays missing, which only a dataclass or a struct refuses.
 
     Raises:
         ValueError: A new field has no default that is the same on every node.
@@ -139,15 +168,16 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
         return fields
     result: dict[str, Any] = {}
     for name, field in declared.items():
-        if name not in fields and field.default is NO_DEFAULT:
+        if name in fields:
+            result[name] = None  # holds the field's place in the order of declaration; its value is merged in below
+            continue
+        if field.default is NO_DEFAULT:
             problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
             is_required = field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))
             if is_required or not is_old:
                 raise ValueError(problem)
             warn_once(cls, f"{problem}, or else its value may be missing or differ between the nodes")
-        if name in fields:
-            result[name] = None  # keeps the order of the declaration
-        elif field.make is not None:
+        if field.make is not None:
             result[name] = copied(field.make())
     return result | fields
 

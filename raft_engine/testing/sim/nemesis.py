@@ -58,7 +58,11 @@ TAKE_AGAIN_MS: Final = 20.0
 
 
 class Nemesis:
-    """Schedules faults. An action gets the serial and the random numbers of its occurrence."""
+    """Schedules faults.
+
+    Each occurrence of a fault has a number, its *serial*, by which a schedule can leave it out. An action
+    gets that serial, and `dice`, a random stream that only this occurrence uses.
+    """
 
     def __init__(
         self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns, copies: Copies
@@ -264,21 +268,23 @@ class Nemesis:
         )
 
     def _rollback(self, serial: int, dice: random.Random) -> None:
-        """Save an image of the disk now, restore it later."""
+        """Save an image of a node's disk, and restore it later if the limits in the module's docstring allow that."""
         node = self._any_node(dice)
         if node.under_repair or node.broken or node.engine is None:
             return
         image = node.disk.durable.copy()
-        promised = node.durable.copy()
-        me = node.me
+        durable_in_image = node.durable.copy()
+        peer_in_image = node.me
         membership_id = node.state.effective.log_id
         # The image may already contain the effect of writes that were not reported as durable yet,
         # such as an append or a truncation. The check at the next start needs to know these writes.
         unreported = tuple(node.unreported)
 
         def put_back() -> None:
-            lost = node.durable.last.index - promised.last.index
-            has_same_vote = node.me == me and node.durable.hard_state == promised.hard_state == node.view.hard_state
+            lost = node.durable.last.index - durable_in_image.last.index
+            has_same_vote = (
+                node.me == peer_in_image and node.durable.hard_state == durable_in_image.hard_state == node.view.hard_state
+            )
             has_same_membership = node.engine is not None and node.state.effective.log_id == membership_id
             if not (has_same_vote and has_same_membership):
                 return
@@ -288,10 +294,10 @@ class Nemesis:
             node.disk.visible = image.copy()
             node.disk.durable = image
             node.disk.pending.clear()
-            node.hold(SavedDisk(node.disk, promised, unreported, me))
+            node.hold(SavedDisk(node.disk, durable_in_image, unreported, peer_in_image))
             self._simulation.note_fault(serial, "rollback", node.me, f" loses {lost} entries")
             self._returns.begin(node, OLDER_COPY)
-            self._simulation.record(node, Wiped("rolled_back", promised.last), [])
+            self._simulation.record(node, Wiped("rolled_back", durable_in_image.last), [])
             self._simulation.boot(node)
 
         self._simulation.at(300 + dice.random() * 2500, put_back)
@@ -441,7 +447,10 @@ class Nemesis:
         away = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
         pairs = {pair for number in away for pair in both_ways(number, simulation.nodes)}
         repairs: list[Callable[[], None]] = []
-        repair = partial(self._repair_links, repairs)
+        repair = partial(self._repair_links, repairs)  # has no link to repair until `cut_off` has run
+
+        def cut_off() -> None:
+            repairs.append(simulation.network.close(pairs))
 
         def wiped() -> None:
             if leader.may_crash:
@@ -449,7 +458,7 @@ class Nemesis:
                 simulation.at(dice.random() * 100, repair)
                 simulation.at(1500.0, lambda: simulation.restart(leader))
 
-        simulation.at(dice.random() * 500, lambda: repairs.append(simulation.network.close(pairs)))
+        simulation.at(dice.random() * 500, cut_off)
         simulation.at(2500.0, repair)
         simulation.at(200.0, lambda: self._operators.rejoin(node, leader, wiped, dice))
 

@@ -57,16 +57,11 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     estimates_from = time.monotonic() + read_for_s
     start = _EVERY_KEY  # the first key that is not accounted for yet
     limit = _PAGE_KEYS_MIN
-
-    def count(end: bytes) -> int:
-        """Return the number of keys from `start` up to `end`."""
-        return range_of(ask(range_request(start, end=end, serializable=True, count_only=True))).count
-
     rest: list[PrefixUsage] = []
     while True:
         reply = ask(range_request(start, end=_EVERY_KEY, limit=limit, serializable=True))
         page = range_of(reply)
-        prefix = b""
+        prefix = b""  # after the loop, the prefix of the page's last key
         for item in page.items:
             prefix = _prefix_of(item.key)
             start = item.key + b"\0"
@@ -74,24 +69,41 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
             sizes[prefix] += len(item.key) + len(item.value)
         if not page.has_more or not prefix:
             break
-        # The page size doubles, as long as a page of such values stays below `_PAGE_BYTES`.
-        limit = max(_PAGE_KEYS_MIN, min(_PAGE_KEYS_MAX, 2 * limit, limit * _PAGE_BYTES // len(reply)))
-        if time.monotonic() >= estimates_from + _ESTIMATING_S:
-            rest = [PrefixUsage("", count(_EVERY_KEY), None, exact=False)]
+        limit = _next_limit(limit, len(reply))
+        if time.monotonic() >= estimates_from + _ESTIMATING_S:  # phase 3
+            rest = [PrefixUsage("", _count(ask, start, _EVERY_KEY), None, exact=False)]
             break
+        if time.monotonic() < estimates_from:  # phase 1
+            continue
+
+        # In phase 2, the unread keys of the prefix are taken to have the average size of those that were read.
         end = _after(prefix)
-        if time.monotonic() >= estimates_from and (unread := count(end)):
-            sizes[prefix] += unread * sizes[prefix] // keys[prefix]
-            keys[prefix] += unread
-            estimated.add(prefix)
-            if end == _EVERY_KEY:
-                break
-            start = end
-            limit = _PAGE_KEYS_MIN
-    return [
+        unread = _count(ask, start, end)
+        if not unread:
+            continue
+        sizes[prefix] += unread * sizes[prefix] // keys[prefix]
+        keys[prefix] += unread
+        estimated.add(prefix)
+        if end == _EVERY_KEY:  # no key sorts after this prefix
+            break
+        start = end
+        limit = _PAGE_KEYS_MIN
+    by_size = [
         PrefixUsage(prefix.decode("utf-8", "backslashreplace"), keys[prefix], size, exact=prefix not in estimated)
         for prefix, size in sizes.most_common()
-    ] + rest
+    ]
+    return by_size + rest
+
+
+def _count(ask: Callable[[bytes], bytes], start: bytes, end: bytes) -> int:
+    """Return the number of keys from `start` to before `end`."""
+    return range_of(ask(range_request(start, end=end, serializable=True, count_only=True))).count
+
+
+def _next_limit(limit: int, reply_bytes: int) -> int:
+    """Return the number of keys for the next page. It doubles, as long as a page of such values fits `_PAGE_BYTES`."""
+    fitting = limit * _PAGE_BYTES // reply_bytes
+    return max(_PAGE_KEYS_MIN, min(_PAGE_KEYS_MAX, 2 * limit, fitting))
 
 
 def _prefix_of(key: bytes) -> bytes:

@@ -131,12 +131,15 @@ class Survey:
 
     @cached_property
     def strays(self) -> Strays:
+        """The strays, sorted by what happens to them. The lost tokens of timers are among the revoked ones."""
         if not self.reports:  # `machines-ready` says why
             return Strays([], [], [])
         params = self.params
         decided = decide(self.folder, self.reports.values(), keep=params.keep, revoke=params.revoke, timers=params.timers)
         lost = self.lost_tokens.among([*self.folder.tokens(), *decided.undecided], self.reports.values())
-        return Strays(decided.kept, [*decided.revoked, *lost], [one for one in decided.undecided if one not in lost])
+        revoked = [*decided.revoked, *lost]
+        undecided = [one for one in decided.undecided if one not in lost]
+        return Strays(decided.kept, revoked, undecided)
 
     @property
     def _clients(self) -> list[TokenLine]:
@@ -240,19 +243,28 @@ class Survey:
     def _stays_revoked(self) -> Finding:
         """Return the rule that the directory grants no access again that the machines have recorded as revoked."""
         returning = sorted({name for one in self.reports.values() for name in one.revoked})
-        measured = printable(f"the {listed(returning)} may have been revoked") if returning else "none returns"
-        hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
+        measured, hint = self._describe_returning(returning)
+        return finding(
+            "stays-revoked", not returning, measured, "no removed credential returns", hint=hint, overridable=True
+        )
+
+    def _describe_returning(self, returning: list[str]) -> tuple[str, Advice]:
+        """Return the measurement and the hint of `stays-revoked`.
+
+        `returning` names the credentials that a machine has removed before, and that the run would bring back.
+        If some of them are tokens whose revocation is recorded, the hint is to revoke them in this directory too.
+        """
         recorded = revocations(self.folder, self.reports.values())
         revoked_tokens = [
-            one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)) & {*returning}
+            one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)).intersection(returning)
         ]
         if revoked_tokens:
             measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, revoked_tokens))}")
             revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in revoked_tokens)))
-            hint = Advice("to record that in this copy", revoke, "then repeat the command")
-        return finding(
-            "stays-revoked", not returning, measured, "no removed credential returns", hint=hint, overridable=True
-        )
+            return measured, Advice("to record that in this copy", revoke, "then repeat the command")
+        measured = printable(f"the {listed(returning)} may have been revoked") if returning else "none returns"
+        hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
+        return measured, hint
 
     def _credentials_known(self) -> list[Finding]:
         if not (undecided := self.strays.undecided):
@@ -274,8 +286,7 @@ class Survey:
         plan = state.rolling_restart(self.params.timeout_s).plan(session, observed, lock_holder)
         covered = self._covered_rules(observed, state)
         rules = [one for one in plan.findings if one.rule not in covered]
-        overrides = [one.rule for one in rules if one.rule in session.flags.override]
-        if self._is_urgent and refusal(with_overrides(rules, overrides), ""):
+        if self._is_urgent and _would_refuse(session, rules):
             state.order = []  # the restarts are postponed, so that they do not hold up the urgent work
             return [one.as_warning() for one in rules], []
         sentences = [
@@ -324,6 +335,10 @@ class Survey:
         return [*notes, *self.missing_timers()]
 
     def missing_timers(self) -> list[Advice]:
+        """Return a note for each timer that works on no node, although a token or a machine shows that it was set up.
+
+        The timers that the command line names are left out.
+        """
         notes = []
         revoked = {one.name for one in self.strays.revoked}
         for timer in TIMERS:
@@ -335,6 +350,12 @@ class Survey:
                 command = self.folder.command(Command("cluster apply").with_options(**{f"{timer}_on": NODE}))
                 notes.append(Advice(f"no working timer for {timer} was found; to install one", command))
         return notes
+
+
+def _would_refuse(session: Session, rules: Sequence[Finding]) -> bool:
+    """Return whether these rules refuse the run once the operator's `--override` options are applied."""
+    overrides = [one.rule for one in rules if one.rule in session.flags.override]
+    return bool(refusal(with_overrides(rules, overrides), ""))
 
 
 def _rules_for_overrides(session: Session, observed: Observation) -> list[Finding]:

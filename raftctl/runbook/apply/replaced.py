@@ -24,17 +24,23 @@ def sender_of(certificates: Path) -> str:
 
 
 def copy_id(certificates: Path) -> str:
-    """Return the id of this copy, which a pull keeps.
+    """Return the id of this copy of the cluster's directory.
 
-    A fresh checkout or a restored copy has another id even at the same path, because it creates the CA's file anew.
+    The id covers the copy's place, and the time at which the CA's file last changed. A `git pull` leaves that file
+    alone, so the id stays. A fresh checkout or a restored copy creates the file anew, and so has another id even at
+    the same path.
     """
     return digest_of([sender_of(certificates), (certificates / "ca.crt").stat().st_ctime_ns])[:12]
 
 
 def add_unused(report: Report, version: str, used: NodeSettings | CtlError) -> None:
-    """Add to `report` what the machine has already, but its running node does not use yet, as after an interrupted run.
+    """Add to `report` the installed version and settings that the running node does not use yet.
 
-    `version` and `used` are the version and the settings that the running node reports.
+    An interrupted run can leave a machine in that state, and a restart then puts them into effect.
+
+    Args:
+        version: The version that the running node reports.
+        used: The settings that the running node reports, or the error that came in their place.
     """
     unused = [of_version(version, report.version)] if version != report.version else []
     if isinstance(used, NodeSettings):

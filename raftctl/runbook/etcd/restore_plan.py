@@ -75,11 +75,13 @@ class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def given_up(self) -> dict[int, Member]:
-        """The members that must not run: the members that are left out, and the moving members at their old addresses."""
-        used = {url for member in self.members.values() for url in (*member.peer_urls, *member.client_urls)}
-        return self.left_out | {
-            node: one for node, one in self.before.items() if used.isdisjoint((*one.peer_urls, *one.client_urls))
-        }
+        """The members that must not run: the members that are left out, and the moving members at their old addresses.
+
+        A moving member does not count if the new cluster uses one of its old URLs.
+        """
+        new_urls = {url for member in self.members.values() for url in _all_urls(member)}
+        moved_away = {node: old for node, old in self.before.items() if new_urls.isdisjoint(_all_urls(old))}
+        return self.left_out | moved_away
 
 
 class EtcdRestoreState(EtcdState, kw_only=True):
@@ -127,8 +129,12 @@ def new_cluster_id(members: Iterable[Member], token: str) -> str:
     def id_of(data: bytes) -> bytes:
         return hashlib.sha1(data, usedforsecurity=False).digest()[:8]
 
-    ids = [id_of(("".join(sorted(member.peer_urls)) + token).encode()) for member in members]
-    return f"{int.from_bytes(id_of(b''.join(sorted(ids)))):x}"
+    member_ids = []
+    for member in members:
+        peer_urls = "".join(sorted(member.peer_urls))
+        member_ids.append(id_of((peer_urls + token).encode()))
+    cluster_id = id_of(b"".join(sorted(member_ids)))
+    return f"{int.from_bytes(cluster_id):x}"
 
 
 def listening(members: Mapping[int, Member]) -> dict[int, str]:
@@ -256,7 +262,7 @@ def _losses(params: EtcdRestoreParams, observed: Observation) -> list[Hint]:
     """Return the notes that say which data is lost, and which is kept."""
     file = params.file
     present = highest_revision(observed)
-    left = sorted(params.given_up)
+    given_up = sorted(params.given_up)
     notes = list[Hint]()
     if file is None:
         notes.append(f"writes after revision {present} are lost, even if the other members acknowledged them")
@@ -271,8 +277,8 @@ def _losses(params: EtcdRestoreParams, observed: Observation) -> list[Hint]:
         without = "to restore without a machine, name the other members with --member NAME"
         notes.append(Advice(unreachable, instead, without))
     notes.append("nothing is deleted: the old data stays in each data directory, as retired-TIME")
-    if left:
-        notes.append(never_start(left))
+    if given_up:
+        notes.append(never_start(given_up))
     return notes
 
 
@@ -294,6 +300,10 @@ def _cautions(params: EtcdRestoreParams, session: Session, observed: Observation
 def never_start(given_up: Sequence[int]) -> str:
     """Return the warning about the members that a restore gives up."""
     return f"{node_list(given_up, 'is', 'are')} left out or moved, and must never start with the old data"
+
+
+def _all_urls(member: Member) -> list[str]:
+    return [*member.peer_urls, *member.client_urls]
 
 
 def _peer_urls(members: Iterable[Member]) -> list[str]:
