@@ -56,14 +56,22 @@ def entry_line(stored: Entry) -> str:
     return f"{entry['index']:>10}  {_written_by(entry)}  {printable(what)}"
 
 
-def _written_by(entries: Report) -> str:
-    return f"term {entries['term']}, " + (f"leader {entries['node_id']}" if entries["node_id"] else "no leader")
+def _written_by(entry_or_run: Report) -> str:
+    """Return the term and the leader of an entry, or of a run of entries that one leader wrote."""
+    leader = f"leader {entry_or_run['node_id']}" if entry_or_run["node_id"] else "no leader"
+    return f"term {entry_or_run['term']}, {leader}"
 
 
 def _members(membership: Membership) -> str:
     """Return a membership in words: `voters 1, 2; changing to 1, 3; learners 4`."""
-    sets = [*zip(("voters", "changing to"), membership.configs, strict=False), ("learners", membership.learners)]
-    return "; ".join(f"{name} {', '.join(map(str, sorted(ids)))}" for name, ids in sets if ids) or "no voters"
+    # Only a joint membership has a second set of voters.
+    voter_sets = zip(("voters", "changing to"), membership.configs, strict=False)
+    parts = []
+    for name, ids in [*voter_sets, ("learners", membership.learners)]:
+        if ids:
+            listed = ", ".join(map(str, sorted(ids)))
+            parts.append(f"{name} {listed}")
+    return "; ".join(parts) or "no voters"
 
 
 def _operation(operation: Report) -> str:
@@ -119,11 +127,19 @@ def _log(log: Report | None) -> list[str]:
     if not log["is_complete"]:
         there += " are readable, later ones are not"
     lines = [_row("log", f"{there}; purged up to {log_id_text(log['purged'])}")]
-    ends = [run["first_index"] - 1 for run in log["runs"][1:]] + [last["index"] if last is not None else 0]
-    lines += [
-        _row("", f"{run['first_index']} to {end}: {_written_by(run)}") for run, end in zip(log["runs"], ends, strict=False)
-    ]
-    return [*lines, *(_row("", _segment(segment)) for segment in log["segments"])]
+    lines += _runs(log["runs"], last["index"] if last is not None else 0)
+    lines += [_row("", _segment(segment)) for segment in log["segments"]]
+    return lines
+
+
+def _runs(runs: list[Report], last_index: int) -> list[str]:
+    """Return a row for each run of entries. A run ends before the next one begins, or else at `last_index`."""
+    rows = []
+    for position, run in enumerate(runs):
+        is_last = position == len(runs) - 1
+        end = last_index if is_last else runs[position + 1]["first_index"] - 1
+        rows.append(_row("", f"{run['first_index']} to {end}: {_written_by(run)}"))
+    return rows
 
 
 def _contact(contact: Report | None) -> list[str]:

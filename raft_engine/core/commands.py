@@ -84,8 +84,8 @@ class ReplicateEntries(msgspec.Struct, frozen=True):
     """Read entries after `prev.index` up to `upto` and send them to `target` as one AppendRequest.
 
     Entries beyond a byte limit are sent as several requests in order, all of this session, each
-    with its own `prev`; only the first request has `check`. `may_wait` means that faster nodes make
-    the quorum, so the request may be delayed.
+    with its own `prev`; only the first request has `check` (see `AppendRequest`). `may_wait` means
+    that faster nodes make the quorum, so the request may be delayed.
 
     An empty range asks the target to acknowledge the entries that were sent to it. That request must
     not name entries that still wait to be sent.

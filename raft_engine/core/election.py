@@ -144,7 +144,7 @@ def _remind_voters(state: RaftState, candidate: CandidateState, now: Millis, out
 
 
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Start a round when the election timeout or the last round has ended."""
+    """Send the requests for votes that are due, and act on the end of the round or of the election timeout."""
     candidate = state.candidate
     if candidate is not None and candidate.leadership_transfer and state.me not in candidate.granted:
         _remind_voters(state, candidate, now, out)
@@ -156,6 +156,11 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     deadline = state.election_deadline if candidate is None else candidate.deadline
     if state.leader is not None or now < deadline:
         return
+    _on_timeout(state, candidate, now, out)
+
+
+def _on_timeout(state: RaftState, candidate: CandidateState | None, now: Millis, out: Outbox) -> None:
+    """Forget the leader, end the round of `candidate` if there is one, and start a new round if this node may."""
     state.known_leader = state.outgoing_leader = None
     state.seen_greater_log = False
     if candidate is not None:
@@ -290,7 +295,9 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
 def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """Count the answers so far, and then win the round, lose it, or plan to ask again."""
     if not candidate.pre_vote and not candidate.leadership_transfer and lease_holds(state, now):
-        return  # this node is the only voter of the next configuration, but the removed leader may still serve reads
+        # The round waits until this node's promise to the leader has ended. An only voter needs no answers,
+        # and would otherwise win while the removed leader may still serve reads (rule 8).
+        return
     configs = state.membership.configs
     refused = candidate.refused.keys() if candidate.pre_vote else candidate.refused_for_good()
     if state.me in candidate.granted and has_quorum(configs, candidate.granted):
@@ -336,18 +343,20 @@ def _cause(state: RaftState, candidate: CandidateState) -> str:
     """Return why an election took place, as far as its winner knows. The previous leader is taken
     to be the node that wrote the last entry.
     """
-    before = state.log.last.node_id
+    previous_leader = state.log.last.node_id
     if candidate.leadership_transfer:
         return "transfer"
     if candidate.is_requested:
         return "requested"
     if state.log.last.term == 0:
         return "first"
-    if before == state.me.node_id:
+    if previous_leader == state.me.node_id:
         return "reelected"
-    if before not in state.membership.voter_ids():
+    if previous_leader not in state.membership.voter_ids():
         return "leader_removed"
-    return "leader_silent" if any(peer.node_id == before for peer in state.connected) else "leader_unreachable"
+    if any(peer.node_id == previous_leader for peer in state.connected):
+        return "leader_silent"
+    return "leader_unreachable"
 
 
 def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
@@ -363,7 +372,7 @@ def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Ou
         waiting_reads=[(number, None) for number, read in state.read_waiters.items() if not read.index],
     )
     state.leader = leader
-    state.read_question = 0
+    state.read_question = 0  # this node's reads wait in `waiting_reads`, and no longer for another leader's answer
     me = state.me.node_id
     before = state.log.last.node_id
     facts: dict[str, object] = {"term": candidate.term, "leader": me, "before": before, "cause": _cause(state, candidate)}

@@ -70,6 +70,12 @@ def begin_transfer(state: RaftState, leader: LeaderState, to: Progress, now: Mil
 
 
 def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress | None, to: NodeId) -> Refusal | None:
+    """Return why leadership cannot go to the node `to`, or None.
+
+    Args:
+        progress: The replication to that node, or None if the leader does not replicate to it.
+        to: The target, or `NOBODY` if the caller named none and no successor was found.
+    """
     me = state.me.node_id
     if to == me:
         return Refusal(RefusalCode.IS_LEADER, f"node {to} leads already", me)
@@ -110,13 +116,8 @@ def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
     progress = leader.progress.get(transfer.to)
     if progress is None:
         return
-    best = None if transfer.is_named else best_successor(state, leader, now)
-    if best is not None and best.fitness < progress.fitness and is_ready(state, best, now):
-        # While it caught up, the target has reported that it is drained or damaged.
-        progress = best
-        transfer.to = best.peer
-        if state.transfer_waiter is not None:
-            state.transfer_waiter.to = best.peer.node_id
+    if not transfer.is_named:
+        progress = _switch_to_fitter_target(state, leader, transfer, progress, now)
     timeout_ms = float(state.config.election_timeout_max_ms)
     if progress.matching == state.log.last.index:
         round_trip_ms = min(progress.round_trips_ms, default=0.0)
@@ -129,6 +130,22 @@ def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
         transfer.deadline = max(transfer.deadline, renewed)
 
 
+def _switch_to_fitter_target(
+    state: RaftState, leader: LeaderState, transfer: Transfer, target: Progress, now: Millis
+) -> Progress:
+    """Redirect the transfer if a fitter voter is ready, and return the target that the transfer then has.
+
+    While it catches up, the target may report that it is drained or damaged. A lower `Fitness` is better.
+    """
+    best = best_successor(state, leader, now)
+    if best is None or best.fitness >= target.fitness or not is_ready(state, best, now):
+        return target
+    transfer.to = best.peer
+    if state.transfer_waiter is not None:
+        state.transfer_waiter.to = best.peer.node_id
+    return best
+
+
 def on_transfer_response(state: RaftState, sender: PeerId, response: TransferResponse, now: Millis, out: Outbox) -> None:
     """End the transfer if the target refuses to campaign."""
     transfer = state.leader.transfer if state.leader is not None else None
@@ -138,7 +155,7 @@ def on_transfer_response(state: RaftState, sender: PeerId, response: TransferRes
 
 
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Serve requests again if the target did not take over in time."""
+    """Serve requests again if the target did not take over in time, and answer the callers whose wait is over."""
     leader = state.leader
     transfer = leader.transfer if leader is not None else None
     if leader is not None and transfer is not None:

@@ -138,30 +138,28 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
         NewerFormat: A later version wrote a part of the directory.
         OSError: `scratch` cannot be written.
     """
-    is_store = kind.name == STATE_MACHINE
-    report = (
-        describe(path, state_machine=describe_state_machine(path / STATE_MACHINE_DIRECTORY)) if is_store else describe(path)
-    )
+    is_store = kind.name == STATE_MACHINE  # only the files of the bundled key-value store can be inspected
+    if is_store:
+        report = describe(path, state_machine=describe_state_machine(path / STATE_MACHINE_DIRECTORY))
+    else:
+        report = describe(path)
     readable = list(readable_snapshots(path, files))
     snapshots = [meta for meta, _chunks in readable]
     log = report["log"] or {}
     purged = log_id_in(log.get("purged"))
     log_end = log_id_in(log.get("last"))
+    # The log cannot continue a beginning that ends before the last purged entry.
     starts = [start for start in _starts(path, report, snapshots, is_store=is_store) if start.entry >= purged]
     start = _best_start(starts, log_end, report, skip_damaged=skip_damaged)
     gaps = _copy_files(path, scratch, start.origin, report)
     with kind.open(scratch) as machine:
-        reached = start.entry
-        if start.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
-            received = received_path(path / SNAPSHOT_DIRECTORY, start.snapshot)
-            machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), reached)
-        elif start.origin is not _Origin.SNAPSHOT:  # the machine has opened the copied files
-            reached = machine.applied()
-            if reached < purged:
-                raise older_than_point(reached, start.entry, path)
-        elif start.snapshot is not NO_SNAPSHOT:
-            _meta, chunks = readable[snapshots.index(start.snapshot)]
-            machine.restore(chunks, reached)
+        if start.origin is _Origin.SNAPSHOT:
+            if start.snapshot is not NO_SNAPSHOT:  # the empty state needs no restore
+                _meta, chunks = readable[snapshots.index(start.snapshot)]
+                machine.restore(chunks, start.entry)
+            reached = start.entry
+        else:
+            reached = _load_files(machine, start, path, scratch, purged)
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
         term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
         yield Replayed(
@@ -182,7 +180,8 @@ def _best_start(starts: list[_Start], log_end: LogId, report: Report, *, skip_da
 
     allowed = [start for start in starts if skip_damaged or start.origin is not _Origin.SALVAGED]
     best = max(allowed, key=lambda start: (reach(start), start.origin, start.entry), default=None)
-    hint = SKIP_DAMAGED_HINT if allowed != starts else ""
+    could_salvage = allowed != starts
+    hint = SKIP_DAMAGED_HINT if could_salvage else ""
     _check_readable(report, None if best is None else reach(best), hint)
     assert best is not None
     return best
@@ -201,6 +200,22 @@ def _copy_files(path: Path, scratch: Path, origin: _Origin, report: Report) -> G
     return None
 
 
+def _load_files(machine: StateMachine, start: _Start, path: Path, scratch: Path, purged: LogId) -> LogId:
+    """Bring `machine` to a beginning that consists of files, and return the last entry of its state.
+
+    A leader's database file is installed here. The machine has already opened the files from `_copy_files`,
+    so they are only checked: the log must be able to continue them.
+    """
+    if start.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
+        received = received_path(path / SNAPSHOT_DIRECTORY, start.snapshot)
+        machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), start.entry)
+        return start.entry
+    applied = machine.applied()
+    if applied < purged:
+        raise older_than_point(applied, start.entry, path)
+    return applied
+
+
 def _known_committed(report: Report, snapshots: list[SnapshotMeta]) -> LogId:
     """Return the last entry that the state machine or a snapshot includes."""
     store = report["state_machine"] or {}
@@ -208,7 +223,7 @@ def _known_committed(report: Report, snapshots: list[SnapshotMeta]) -> LogId:
 
 
 def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_store: bool) -> Iterator[_Start]:
-    """Yield the beginnings that are intact."""
+    """Yield the empty state, each intact full snapshot, and at most one beginning that consists of files."""
     yield _Start(_Origin.SNAPSHOT, BEFORE_LOG)  # the empty state
     whole = {snapshot["snapshot_id"] for snapshot in report["snapshots"] or () if snapshot["is_whole"]}
     for meta in snapshots:

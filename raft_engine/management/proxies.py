@@ -18,13 +18,13 @@ HOPS_MAX: Final = 16
 def client_address(peer: str, forwarded_for: bytes, trusted: Sequence[Network]) -> str:
     """Return the client's address; `peer` is the address of the connection."""
     client = peer
-    address = _parsed(peer)
+    sender = _parsed(peer)  # who wrote the next hop; that hop is believed only if its sender is trusted
     for hop in reversed(forwarded_for.decode("latin-1").split(",")[-HOPS_MAX:]):
-        if address is None or not any(address in network for network in trusted):
+        if sender is None or not any(sender in network for network in trusted):
             break
-        address = _parsed(hop.strip())
-        if address is not None:
-            client = str(address)
+        sender = _parsed(hop.strip())
+        if sender is not None:
+            client = str(sender)
     return client
 
 

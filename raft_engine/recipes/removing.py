@@ -5,8 +5,9 @@ Take a feature flag that was switched on. If the member runs a version from befo
 nodes then agree that the feature is off. But if its version has dropped the flag and kept the feature,
 the feature is on there and off on the others, and the nodes store different data.
 
-**Why the simple answer fails.** The earlier and the later version may have the same program, so the log
-cannot tell them apart. Nor can the rule for applying entries change, because members of 0.5.0 follow it.
+**Why the log cannot decide.** The log records only the `Program` of each version. The version from before
+the feature and the version that dropped the flag may have the same program, so the log cannot tell them
+apart. Nor can the rule for applying entries change, because members of 0.5.0 follow it.
 
 **Design.** Before a node serves or announces such a version, it asks the other members what they need.
 Only a member that still runs with the attribute can object. So a single node, or a cluster that is
@@ -60,12 +61,8 @@ def objection(state: State, removed: Collection[str], node: int, needs: Needs) -
     """Return why this node cannot run beside the member `node`, or an empty string."""
     if needs.readers is not None:
         use = _first_read(needs.readers, removed, state.program)
-    else:  # an earlier release does not say what its commands read
-        program = state.programs.in_force([node]).get(node)
-        if program is None or program.interface_id != needs.program.partition("/")[0]:
-            return ""
-        changed = sorted(program.changed_attributes.intersection(removed, state.foreign))
-        use = f"{changed[0]}, which commands still use" if changed else ""
+    else:
+        use = _first_changed(state, removed, node, needs)
     if not use:
         return ""
     return (
@@ -75,12 +72,30 @@ def objection(state: State, removed: Collection[str], node: int, needs: Needs) -
 
 
 def _first_read(by_attribute: dict[str, list[str]], removed: Collection[str], version: Program) -> str:
-    """Name a removed attribute and a command that reads it. A command that `version` lacks cannot be called anyway."""
+    """Return a phrase that names a removed attribute and a command that reads it, or "" if there is none.
+
+    Only the commands of `version` count, because a command that it lacks cannot be called anyway.
+    """
     for name in sorted(removed):
         for command in by_attribute.get(name, ()):
             if command in version.commands:
                 return f"{name}, which the command {command} still reads"
     return ""
+
+
+def _first_changed(state: State, removed: Collection[str], node: int, needs: Needs) -> str:
+    """Return a phrase that names a removed attribute which the commands of `node` change, or "" if there is none.
+
+    A member before 0.6.0 does not say what its commands read, so its program in the log is used instead.
+    That program counts only if it describes the class that the member runs. An attribute counts only if
+    this node holds a value for it (`State.foreign`).
+    """
+    program = state.programs.in_force([node]).get(node)
+    running_interface_id = needs.program.partition("/")[0]
+    if program is None or program.interface_id != running_interface_id:
+        return ""
+    changed = sorted(program.changed_attributes.intersection(removed, state.foreign))
+    return f"{changed[0]}, which commands still use" if changed else ""
 
 
 def check_prepared(state: State, version: Program) -> None:
@@ -89,7 +104,8 @@ def check_prepared(state: State, version: Program) -> None:
     Raises:
         Rejected: The version is no rollback, and lacks an attribute that commands read.
     """
-    if any(earlier.declarations_id == version.declarations_id for earlier in state.programs.by_id.values()):
+    is_rollback = any(earlier.declarations_id == version.declarations_id for earlier in state.programs.by_id.values())
+    if is_rollback:
         return
     removed = state.program.missing_in(version)
     if use := _first_read(readers(state, removed), removed, version):

@@ -59,6 +59,7 @@ class PeerSender:
         self._transport = transport
         self._broken = broken
         self._session: tuple[Vote, int] | None = None
+        """The leader's vote and the number of the session, or None after `restart`."""
         self._waiting: deque[ReplicateEntries] = deque()
         """The ranges that have not been sent yet."""
         self._unanswered: deque[tuple[int, int]] = deque()
@@ -99,11 +100,18 @@ class PeerSender:
 
     def acknowledged(self, session: int, matching: int) -> None:
         """Record that the target holds everything up to `matching`."""
-        if self._session is None or session != self._session[1]:
+        if self._session is None:
             return
-        while self._unanswered and self._unanswered[0][0] <= matching:
-            self._unanswered_bytes -= self._unanswered.popleft()[1]
-        if 0 < self._sizing.timed_index <= matching:
+        _vote, current_session = self._session
+        if session != current_session:
+            return
+        while self._unanswered:
+            last_index, size = self._unanswered[0]
+            if last_index > matching:
+                break
+            self._unanswered.popleft()
+            self._unanswered_bytes -= size
+        if 0 < self._sizing.timed_index <= matching:  # the index is 0 while no request is being timed
             self._sizing.finish()
         if self._waiting and self._reading is None:
             self._send_waiting()

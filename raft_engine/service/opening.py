@@ -130,12 +130,13 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
     try:
         node = await Node.open(config, host)
     except Damaged as error:
-        # The hint may say to run `serve` with its engine stopped, which an application cannot do.
-        # In that case, keep the advice before the first command, and suggest a new incarnation.
         steps = steps_of(error.hint)
-        if all(step.command != tuple(SERVE_STOPPED.split()) for step in steps):
+        suggests_serve_stopped = any(step.command == tuple(SERVE_STOPPED.split()) for step in steps)
+        if not suggests_serve_stopped:
             raise
-        hint = Hint(*takewhile(lambda step: not step.command, steps), NEW_INCARNATION_HINT)
+        # An application cannot run `serve` with its engine stopped, so suggest a new incarnation instead.
+        before_first_command = takewhile(lambda step: not step.command, steps)
+        hint = Hint(*before_first_command, NEW_INCARNATION_HINT)
         raise with_hint(error, for_node(hint, config.node_id)) from error
     try:
         await _wait_for_cluster(node, members, wait_s)
@@ -155,18 +156,20 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
 
 
 async def _wait_for_cluster(node: Node, members: Mapping[NodeId, NodeAddress], wait_s: float | None) -> None:
-    """Return when the cluster is formed, or after the timeout."""
+    """Return when the cluster is formed, or after `wait_s`. Log a warning if the first, silent wait is not enough."""
     settled = asyncio.ensure_future(node.member.settled())
     try:
         if wait_s == 0:
             return
-        done, _ = await asyncio.wait([settled], timeout=min(SILENT_S, wait_s or SILENT_S))
+        silent_s = SILENT_S if wait_s is None else min(SILENT_S, wait_s)
+        done, _ = await asyncio.wait([settled], timeout=silent_s)
         if done:
             return
         logger.warning(
             "open_raft waits until all initial members run: %s (hint: with wait_s=0 it returns at once)",
             ", ".join(f"{node_id} at {address.raft}" for node_id, address in members.items()),
         )
-        await asyncio.wait([settled], timeout=None if wait_s is None else max(0.0, wait_s - SILENT_S))
+        remaining_s = None if wait_s is None else max(0.0, wait_s - SILENT_S)
+        await asyncio.wait([settled], timeout=remaining_s)
     finally:
         settled.cancel()

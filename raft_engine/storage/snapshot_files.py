@@ -413,14 +413,16 @@ class SnapshotFiles:
             free(self._files, descriptor)
 
     def _remove_old(self) -> list[int]:
-        """Remove the snapshots beyond the number to keep, and every point but the newest.
+        """Remove the snapshots beyond the number to keep, and every point that is not the newest snapshot.
 
-        For a large unused file, remove only the name, and return the file's descriptor for `free`.
+        A large file that nobody reads only loses its name here. Return the descriptors of such files,
+        which the caller must pass to `free` or close.
         """
         unnamed = []
         recent = self._kept[-self._keep :]
         for old in self._kept[:-1]:
-            if old in recent and not old.is_point:
+            is_kept_as_copy = old in recent and not old.is_point
+            if is_kept_as_copy:
                 continue
             path = self._path(old.snapshot_id)
             is_large = old.size_bytes > STEP_BYTES and not old.is_point  # a point's size is that of the state machine
@@ -433,7 +435,9 @@ class SnapshotFiles:
         return unnamed
 
     def _is_read(self, snapshot_id: str) -> bool:
-        return snapshot_id in self._sending or any(snapshot_id == read for read, _ in tuple(self._readers))
+        """Return whether the snapshot's file is open for sending or reading."""
+        # The set is copied, because `open` removes its reader without the lock.
+        return snapshot_id in self._sending or any(snapshot_id == read_id for read_id, _ in tuple(self._readers))
 
     # --- receiving --------------------------------------------------------------------------------
 
@@ -461,7 +465,9 @@ class SnapshotFiles:
 
         A chunk is ignored if it has no such bytes, would leave a gap, or reaches beyond the snapshot's size.
         """
-        if offset <= receiving.received_bytes < offset + len(data) <= receiving.meta.size_bytes:
+        end = offset + len(data)
+        continues_file = offset <= receiving.received_bytes < end
+        if continues_file and end <= receiving.meta.size_bytes:
             missing = data[receiving.received_bytes - offset :]
             self._files.pwrite(receiving.descriptor, missing, receiving.received_bytes)
             if on_data is not None:

@@ -37,16 +37,10 @@ def misplaced(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None 
 
 
 def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None) -> dict[str, CtlError]:
-    """Return the error of each node of another cluster.
-
-    Unless `meant` names the expected cluster, the cluster of most endpoints is expected. The first
-    endpoint decides a tie. While no node belongs to a formed cluster, no node is foreign.
-    """
-    formed = Counter((status.cluster, status.cluster_id) for status in formed_and_valid(statuses).values())
-    if not formed:
+    """Return the error of each node of another cluster. While no node belongs to a formed cluster, none is foreign."""
+    if not formed_and_valid(statuses):
         return {}
-    name, cluster_id = meant or formed.most_common(1)[0][0]
-    name = name or next((status.cluster for status in statuses.values() if status.cluster_id == cluster_id), "")
+    name, cluster_id = _expected_cluster(statuses, meant)
     is_reached = any(status.cluster_id == cluster_id for status in statuses.values())
     errors: dict[str, CtlError] = {}
     for url, status in statuses.items():
@@ -60,6 +54,21 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
             hint = _remedy(url, status, name, cluster_id if is_reached else None)
             errors[url] = CtlError("other_cluster", mismatch, hint=hint)
     return errors
+
+
+def _expected_cluster(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None) -> tuple[str, str]:
+    """Return the name and the id of the expected cluster. At least one node must belong to a formed cluster.
+
+    Unless `meant` names the cluster, the cluster of most endpoints is expected, and the first endpoint
+    decides a tie. An empty name is filled in from a node that has the cluster's id, if there is one.
+    """
+    if meant is None:
+        counts = Counter((status.cluster, status.cluster_id) for status in formed_and_valid(statuses).values())
+        meant, _count = counts.most_common(1)[0]
+    name, cluster_id = meant
+    if not name:
+        name = next((status.cluster for status in statuses.values() if status.cluster_id == cluster_id), "")
+    return name, cluster_id
 
 
 def _mismatch(status: NodeStatus, name: str, cluster_id: str) -> str:
@@ -110,31 +119,34 @@ def formed_and_valid(statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus
 def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, CtlError]:
     """Return the error of each node that repeats another node's id, or answers at the address of another member."""
     membership = _membership(statuses)
-    homes = {address.management.rstrip("/"): node_id for node_id, address in membership.nodes.items()}
+    member_at = {address.management.rstrip("/"): node_id for node_id, address in membership.nodes.items()}
 
     def rank(url: str) -> tuple[bool, bool]:
         """Return a sort key that puts the real member first: its incarnation is known, or it answers at the
         member's address.
         """
-        return not _is_member(membership, statuses[url]), homes.get(url) != statuses[url].node_id
+        is_member = _is_member(membership, statuses[url])
+        is_at_own_address = member_at.get(url) == statuses[url].node_id
+        return not is_member, not is_at_own_address
 
     errors: dict[str, CtlError] = {}
-    accepted: dict[int, str] = {}
+    accepted: dict[int, str] = {}  # the URL that counts for each node id
     unused_id = max([*membership.nodes, *(status.node_id for status in statuses.values())], default=0) + 1
     for url in sorted(statuses, key=rank):
         status = statuses[url]
         node = status.node_id
-        expected = homes.get(url, node)
+        expected = member_at.get(url, node)
+        is_at_address_of_another = expected != node
         if node in accepted:
             if _are_one(status, statuses[accepted[node]]):
                 continue
             message = f"answers as a second node {node}, besides {accepted[node]}"
-        elif expected != node and not _is_member(membership, status):
+        elif is_at_address_of_another and not _is_member(membership, status):
             message = f"answers as node {node}, but is the address of node {expected}"
         else:
             accepted[node] = url
             continue
-        right_id = expected if expected != node else unused_id
+        right_id = expected if is_at_address_of_another else unused_id
         errors[url] = CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {right_id}")
     return errors
 

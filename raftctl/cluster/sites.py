@@ -27,12 +27,18 @@ class Site(NamedTuple):
     def fit(self, command: Command) -> Command:
         """Return a command of `raft-engine`, written with the placeholder `node.toml`, for this node."""
         if not (self.deployment.is_service or self.pod):
-            return command.with_options(config=self.deployment.config) if "config" in command.options else command
-        asks = command.path == "new-cluster" and "confirm" not in command.options
-        return self.typed(self.deployment.fit(command.argv), asks=asks).into(command.output_file).reading(command.input_file)
+            if "config" in command.options:
+                return command.with_options(config=self.deployment.config)
+            return command
+        asks_to_confirm = command.path == "new-cluster" and "confirm" not in command.options
+        on_site = self.typed(self.deployment.fit(command.argv), asks=asks_to_confirm)
+        return on_site.into(command.output_file).reading(command.input_file)
 
     def typed(self, words: Sequence[str], *, asks: bool = False) -> Command:
-        """Return any command for the machine. A command that `asks` a question needs a terminal."""
+        """Return the command that an operator types to run `words` in the node's pod or on its machine.
+
+        A command that `asks` a question gets a terminal. If the machine is unknown, the words stay as they are.
+        """
         if pod := self.pod:
             return pod.typed(words, asks=asks)
         if (place := host_and_port(self.address.management)) is None:

@@ -34,11 +34,13 @@ def options_of(words: Sequence[str]) -> Iterator[tuple[str, str, int]]:
     while at < len(words):
         name, equals, value = words[at].removeprefix("-").removeprefix("-").partition("=")
         if words[at].startswith("-") and name:
-            if not equals and at + 1 < len(words) and _AN_OPTION.match(words[at + 1]) is None:
+            if equals:  # --name=value
+                yield name, value, at
+            elif at + 1 < len(words) and _AN_OPTION.match(words[at + 1]) is None:  # --name value
                 at += 1
                 yield name, words[at], at
-            else:
-                yield name, value if equals else "true", at
+            else:  # --switch
+                yield name, "true", at
         at += 1
 
 
@@ -82,13 +84,16 @@ class Manifest:
             mark = getattr(error, "problem_mark", None)
             place = f" at line {mark.line + 1}" if mark is not None else ""
             raise usage(f"{where} is not valid YAML{place}", "name the static pod of etcd, or correct it") from error
-        containers = _items(self._spec, "containers")
-        named_etcd = [one for one in containers if _text(one, "name") == "etcd"]
-        self._container = next(iter(named_etcd or containers), None)
-        self._words = [node for key in ("command", "args") for node in _items(self._container, key) if _is(node, "scalar")]
-        flags = options_of([node.value for node in self._words])
-        self._settings = [*self._variables(), *(_Setting(name, value, self._words[at]) for name, value, at in flags)]
+        self._container = _container_of_etcd(self._spec)
+        command_line = _items(self._container, "command") + _items(self._container, "args")
+        self._words = [node for node in command_line if _is(node, "scalar")]
+        self._settings = [*self._variables(), *self._flags()]
+        # If an option is set more than once, the last setting counts, so a flag overrides a variable.
         self.options = {setting.name: setting.value for setting in self._settings}
+
+    def _flags(self) -> Iterator[_Setting]:
+        for name, value, at in options_of([node.value for node in self._words]):
+            yield _Setting(name, value, self._words[at])
 
     def _variables(self) -> Iterator[_Setting]:
         for variable in _items(self._container, "env"):
@@ -100,14 +105,15 @@ class Manifest:
     def on_host(self, option: str) -> str | None:
         """Return the host's path of the directory that an option names, or None if no hostPath contains the directory."""
         path = PurePosixPath(self.options.get(option, ""))
-        if not path.is_absolute() or "$(" in str(path):
+        if not path.is_absolute() or "$(" in str(path):  # Kubernetes replaces $(NAME) with a variable
             return None
         mounts = [one for one in _items(self._container, "volumeMounts") if path.is_relative_to(_text(one, "mountPath"))]
-        mount = max(mounts, key=lambda one: len(_text(one, "mountPath")), default=None)
+        innermost = max(mounts, key=lambda one: len(_text(one, "mountPath")), default=None)
         for volume in _items(self._spec, "volumes"):
-            host = _text(_field(volume, "hostPath"), "path")
-            if host and _text(volume, "name") == _text(mount, "name"):
-                return str(PurePosixPath(host, _text(mount, "subPath"), path.relative_to(_text(mount, "mountPath"))))
+            host_path = _text(_field(volume, "hostPath"), "path")
+            if host_path and _text(volume, "name") == _text(innermost, "name"):
+                below_mount = path.relative_to(_text(innermost, "mountPath"))
+                return str(PurePosixPath(host_path, _text(innermost, "subPath"), below_mount))
         return None
 
     def joining(self, initial_cluster: str) -> bytes:
@@ -141,6 +147,7 @@ class Manifest:
         return text
 
     def _replacement(self, setting: _Setting, value: str) -> _Edit:
+        """Return the edit that gives a setting a new value, and keeps a `--name=` that stands in the same scalar."""
         start = setting.node.start_mark.index
         word = setting.node.value.removesuffix(setting.value) + value
         return _Edit(start, setting.node.end_mark.index, _scalar(word, plain=self._item_prefix(start) is not None))
@@ -173,7 +180,17 @@ def read_manifest(path: Path) -> Manifest:
         return Manifest(file.read(_BYTES_MAX), str(path))
 
 
+def _container_of_etcd(spec: Any) -> Any:
+    """Return the container named etcd, or else the first container. Return None if there is no container."""
+    containers = _items(spec, "containers")
+    for container in containers:
+        if _text(container, "name") == "etcd":
+            return container
+    return containers[0] if containers else None
+
+
 def _scalar(word: str, *, plain: bool) -> str:
+    """Return a word as YAML. It is quoted, unless `plain` is set and the word is an option that needs no quotes."""
     return word if plain and _PLAIN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
 
 
@@ -182,6 +199,7 @@ def _is(node: Any, kind: str) -> bool:
 
 
 def _field(node: Any, key: str) -> Any:
+    """Return the node under `key` in a mapping, or None. If the key is repeated, the last one counts."""
     pairs = node.value if _is(node, "mapping") else []
     return next((value for name, value in reversed(pairs) if name.value == key), None)
 

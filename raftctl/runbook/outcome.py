@@ -86,10 +86,15 @@ def _last_step(file: RunFile) -> Mapping[str, object]:
 
 
 def _may_pass_later(error: CtlError, last_step: Mapping[str, object]) -> bool:
-    """Return the field `retry`. After a rollback, it also depends on why the last step failed."""
+    """Return the field `retry`.
+
+    If the run was refused, or a rule caused its rollback, all failed rules must be temporary. After any other
+    rollback, the error's code is only `undone`, so the code of the failed step is checked too.
+    """
     was_rolled_back = error.code == "undone"
     if error.exit_code is ExitCode.REFUSED or (was_rolled_back and error.rule_ids):
         return bool(error.rule_ids) and {*error.rule_ids} <= _TEMPORARY_RULES
-    if was_rolled_back and EXIT_CODES.get(str(last_step.get("code"))) in _LASTING:
+    exit_code_of_step = EXIT_CODES.get(str(last_step.get("code")))
+    if was_rolled_back and exit_code_of_step in _LASTING:
         return False
     return error.exit_code not in _LASTING and error.code != "journal_damaged"

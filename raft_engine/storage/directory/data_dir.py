@@ -7,7 +7,9 @@
     snapshots/       the newest snapshot (snapshot_files)
     sm/              the files of its state machine
     retired-<time>/  log, snapshots and sm before a wipe (wipe), or all files before a new cluster
-    (replacement)
+                     (replacement)
+
+The names in parentheses are the modules that own the files.
 
 The hard state is created before the identity, so an identity without a hard state has lost its
 vote. `log_created` is set before the first segment is created, so a log that is missing although
@@ -154,10 +156,17 @@ class DataDir:
             undo.pop_all()
 
     def _open_identity(self, cluster: str, node_id: NodeId, *, may_be_full: bool) -> Identity:
+        """Read or create the identity.
+
+        With `may_be_full`, a full disk is no error if an identity is already stored. That identity is
+        then used, and `name_boot` counts this start later.
+        """
         try:
             return open_or_create(self.path, cluster, node_id, self._files, starts=self._starts)
         except OSError as error:
-            stored = load_identity(self.path, self._files) if may_be_full and error.errno in NO_SPACE else None
+            if not may_be_full or error.errno not in NO_SPACE:
+                raise
+            stored = load_identity(self.path, self._files)
             if stored is None:
                 raise
         self._is_start_counted = False

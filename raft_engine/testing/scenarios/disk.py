@@ -45,7 +45,7 @@ class DiskImage:
         elif isinstance(command, PurgeLog):
             del self.entries[: command.upto.index - self.purged.index]
             self.purged = command.upto
-        else:
+        else:  # ResetLog
             self.entries.clear()
             self.purged = command.upto
 

@@ -177,19 +177,21 @@ class Clients:
         node.feed(ClientWritesRequested([ClientWrite(ticket, data)]))
 
     def _done(self, operation: ClientOperation, number: int, outcome: WriteOutcome) -> None:
+        """Record the first answer to a write, and report an answer that this kind of write cannot have."""
         if operation.returned_at is not None:
             return
         result = outcome.result
         operation.returned_at = self._simulation.now
-        operation.index = result.revision if isinstance(result, Applied) else outcome.log_id.index
+        operation.index = _index_of_write(outcome)
         self.acknowledged[number] = outcome.log_id
         self.acknowledged_index = max(self.acknowledged_index, outcome.log_id.index)
-        if isinstance(result, ConditionFailed) and result.duplicate:
-            # This answers the retry of a cas that failed at an earlier, unknown position in the log.
-            operation.index = 0
-        is_cas = operation.kind == "cas"
-        operation.result = isinstance(result, Applied) or not is_cas
-        if not (isinstance(result, Applied) or (is_cas and isinstance(result, ConditionFailed))):
+        if operation.kind == "cas":
+            operation.result = isinstance(result, Applied)
+            is_possible = isinstance(result, Applied | ConditionFailed)
+        else:
+            operation.result = True
+            is_possible = isinstance(result, Applied)
+        if not is_possible:
             self._simulation.violated(f"client history: a {operation.kind} was answered with {result}")
 
     # -- reading -----------------------------------------------------------------------------------
@@ -301,12 +303,23 @@ class Clients:
             item = self.history[number]
             earlier = newest_at_call[number]
             earlier_index = 0 if earlier is None else earlier.index
+            # A read may see the same index as the earlier operation, but a write needs a new one.
             least = earlier_index if item.kind == "get" else earlier_index + 1
             assert item.index >= least, (
                 f"client history: {item} took effect before {earlier}, which was over when it was called"
             )
             if item.index > (0 if newest is None else newest.index):
                 newest = item
+
+
+def _index_of_write(outcome: WriteOutcome) -> int:
+    """Return the position in the log at which a write was decided, or 0 if it is unknown."""
+    result = outcome.result
+    if isinstance(result, Applied):
+        return result.revision
+    if isinstance(result, ConditionFailed) and result.duplicate:
+        return 0  # this answers the retry of a cas that failed at an earlier position
+    return outcome.log_id.index
 
 
 def _is_placed(operation: ClientOperation) -> bool:

@@ -163,8 +163,9 @@ class TraceRecorder:
         if not lines and after != before:
             # the specification does not have such a step, so TLC reports it
             lines.append(Line("Nothing", self.name(me)))
-        is_idle = _is_idle(lines) and after == before and not watched.outstanding
-        if lines and not is_idle:
+        if _is_idle(lines) and after == before and not watched.outstanding:
+            return  # a heartbeat that changed nothing is not recorded
+        if lines:
             lines[-1] = replace(lines[-1], after=after)
             self.lines += lines
 
@@ -210,7 +211,9 @@ class TraceRecorder:
         appends = [command.entries for command in commands if isinstance(command, AppendEntries)]
         if lines and lines[-1].step == "Win":
             appends = appends[1:]  # the first entry of a leader is part of the `Win` step
-        if "leader" in {before.role, after.role} and not isinstance(message, AppendRequest | SnapshotChunk):
+        is_from_a_leader = isinstance(message, AppendRequest | SnapshotChunk)
+        acted_as_leader = "leader" in {before.role, after.role} and not is_from_a_leader
+        if acted_as_leader:
             if after.committed > before.committed:
                 lines.append(Line("Commit", server, (after.committed,)))
             lines += [Line("Lead", server, entries=_entries(entries)) for entries in appends]
@@ -300,7 +303,7 @@ def _is_granted(state: RaftState, candidate: PeerId, request: VoteRequest, comma
 
 
 def _is_idle(lines: Sequence[Line]) -> bool:
-    """Return whether these lines may describe a heartbeat that changed nothing."""
+    """Return whether these lines are a single `Append` without entries, that is, a heartbeat."""
     if [line.step for line in lines] != ["Append"]:
         return False
     _term, prev_index, _prev_term, upto, _committed = lines[0].numbers

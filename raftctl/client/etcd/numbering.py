@@ -1,7 +1,7 @@
 """Numbers the members of etcd, which have names and random ids.
 
-A number stays with the name, so that a rebuilt member keeps it. Numbers are kept in the context; without a
-context, names are numbered in alphabetical order.
+A number stays with the name, so that a rebuilt member keeps it. Numbers are kept in the context, which
+holds raftctl's saved settings for one cluster. Without a context, names are numbered in alphabetical order.
 """
 
 from __future__ import annotations
@@ -21,16 +21,17 @@ class Numbering:
     def of(self, members: Iterable[Member]) -> dict[int, int]:
         """Return the number of each member id.
 
-        A member that has never started has no name yet. It gets the next free number, which its name inherits
-        later.
+        A member that has never started has no name yet. It gets the next free number, but that number is not
+        kept. Its name later gets the same number, unless the members have changed or started in another order.
         """
-        members = sorted(members, key=lambda member: (not member.name, member.name, member.id))
+        members = sorted(members, key=_named_first)
         new: dict[str, int] = {}
         numbers: dict[int, int] = {}
         last = max(self._known.values(), default=0)
         for member in members:
             number = self._known.get(member.name) if member.name else None
-            if number is None or number in numbers.values():  # two members may have the same name
+            is_taken = number in numbers.values()  # two members may have the same name
+            if number is None or is_taken:
                 last += 1
                 number = last
                 if member.name and member.name not in self._known:
@@ -40,3 +41,8 @@ class Numbering:
         if new:
             self._keep(new)
         return numbers
+
+
+def _named_first(member: Member) -> tuple[bool, str, int]:
+    """Return a sort key that orders members by name and id, with the unnamed members last."""
+    return not member.name, member.name, member.id

@@ -123,13 +123,18 @@ class FinishRecovery(Runbook):
         ]
 
     def _rules(self, session: Session, observed: Observation) -> list[Finding]:
+        """Check that no named node is in another cluster, that each one answers, and that no member lost its data."""
         nodes = sorted({self.params.first, *self.params.members})
         statuses = {node: observed.status(node) for node in nodes} | self._at_new_addresses(session, observed)
         answers = {node: status for node, status in statuses.items() if status is not None}
         strangers = self._strangers(observed, nodes, answers)
         silent = [node for node in nodes if node not in answers and node not in strangers]
         emptied = [node for node, status in answers.items() if observed.is_new_incarnation(status)]
-        return [self._all_prepared(strangers, [*answers.values()]), _all_running(silent), _members_kept_data(emptied)]
+        return [
+            self._all_prepared(strangers, [*answers.values()]),
+            _all_running(silent),
+            _members_kept_data(emptied),
+        ]
 
     def _strangers(self, observed: Observation, nodes: Sequence[int], answers: Mapping[int, NodeStatus]) -> dict[int, str]:
         """Return a sentence for each node that belongs to another cluster, or at whose address another node answers."""
@@ -144,6 +149,7 @@ class FinishRecovery(Runbook):
         return strangers
 
     def _all_prepared(self, strangers: Mapping[int, str], statuses: Sequence[NodeStatus]) -> Finding:
+        """Return the finding that fails if there are `strangers`, with the advice on how to let them join."""
         first = self.params.first
         if first in strangers:  # the first node holds the data from which the cluster continues
             remedy = Advice(f"keep the data of node {first}, and check that this plan was the one carried out there")

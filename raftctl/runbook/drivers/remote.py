@@ -82,11 +82,11 @@ def run_on(
     )
     where = f"{what} on {host}"
     login = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
-    _, began, stdout = login.stdout.partition(f"{_MARK}\n")
-    if not began:
+    _banner, mark, stdout = login.stdout.partition(f"{_MARK}\n")
+    if not mark:
         raise _not_begun(host, where, login)
     stderr = login.stderr.partition(f"{_MARK}\n")[2]
-    if login.status == _SSH_FAILED or login.status < 0:
+    if login.status == _SSH_FAILED or login.status < 0:  # a negative status means that a signal ended ssh
         hint = "when the machine is reachable, repeat the command"
         raise CtlError("connection_lost", f"{where}: the connection was lost, so the outcome is unknown", hint=hint)
     if check and login.status != 0:
@@ -103,7 +103,7 @@ def _run(words: list[str], where: str, stdin: bytes | Path, limit_s: float, poll
             source.write(stdin)
             source.seek(0)
         ends_at = time.monotonic() + limit_s
-        again = poll(limit_s) if poll else lambda: time.monotonic() < ends_at
+        may_keep_waiting = poll(limit_s) if poll else lambda: time.monotonic() < ends_at
         try:
             process = subprocess.Popen(  # noqa: S603 (the host is checked, and the remote words are quoted)
                 words, stdin=source, stdout=stdout, stderr=stderr, start_new_session=True, env=environment_for("ssh")
@@ -114,7 +114,7 @@ def _run(words: list[str], where: str, stdin: bytes | Path, limit_s: float, poll
             while True:
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     return Result(process.wait(0.5), _text(stdout), _text(stderr))
-                if not again():
+                if not may_keep_waiting():
                     raise CtlError(
                         "command_failed", f"{where} did not end within {human_seconds(limit_s)}, and may still run"
                     )
