@@ -67,3 +67,12 @@ def test_lines_are_read_backwards_across_files_and_blocks(tmp_path, monkeypatch)
     for line in lines:
         file.append(line)
     assert lines[::-1] == list(file.newest_first())
+
+
+def test_a_failed_rotation_reports_its_own_error_and_closes_the_file_once(tmp_path):
+    file = AuditFile(tmp_path, file_bytes=10)
+    file.append(b"first line")
+    (tmp_path / "audit.jsonl.6").touch()
+    (tmp_path / "audit.jsonl.7").mkdir()
+    with pytest.raises(IsADirectoryError):  # a second close would raise EBADF
+        file.append(b"second line")

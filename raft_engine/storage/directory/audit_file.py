@@ -42,20 +42,17 @@ class AuditFile:
         Raises:
             OSError: A system call failed.
         """
-        file = self._files.open(self._path, create=True)
-        try:
+        with open_file(self._files, self._path, create=True) as file:
             size = self._files.size(file)
-            if size + len(line) >= self._file_bytes and size:
-                self._files.close(file)
-                self._move_older()
-                file = self._files.open(self._path, create=True)
-                size = 0
-            # A full disk may have cut off the previous line.
-            if size > 0 and self._files.pread(file, 1, size - 1) != b"\n":
-                line = b"\n" + line
-            self._files.pwrite(file, line + b"\n", size)
-        finally:
-            self._files.close(file)
+            if size == 0 or size + len(line) < self._file_bytes:
+                # A full disk may have cut off the previous line.
+                if size > 0 and self._files.pread(file, 1, size - 1) != b"\n":
+                    line = b"\n" + line
+                self._files.pwrite(file, line + b"\n", size)
+                return
+        self._move_older()
+        with open_file(self._files, self._path, create=True) as file:
+            self._files.pwrite(file, line + b"\n", 0)
 
     def newest_first(self) -> Iterator[bytes]:
         """Yield the lines of all files, backwards.
