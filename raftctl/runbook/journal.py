@@ -45,6 +45,7 @@ import json
 import os
 import re
 import secrets
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -170,7 +171,7 @@ class Journal:
         path = _path_of(run_id)
         handle = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CLOEXEC)
         try:
-            _lock(handle, run_id)
+            _lock(handle, path)
             run = read_run(path)
             run.check_intact()
             if run.torn_bytes:
@@ -213,12 +214,15 @@ def _write_all(handle: int, line: bytes) -> None:
         line = line[os.write(handle, line) :]
 
 
-def _lock(handle: int, run_id: str) -> None:
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        hint = Advice("wait for it", see("runs show", run_id))
-        raise CtlError("locked", f"another process on this machine is working on run {run_id}", hint=hint) from error
+def _lock(handle: int, path: Path) -> None:
+    """Take the lock of a journal. Wait for `is_running`, which holds it for a moment, but not for another run."""
+    while not is_running(path):
+        with suppress(BlockingIOError):
+            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return
+        time.sleep(0.01)
+    hint = Advice("wait for it", see("runs show", path.stem))
+    raise CtlError("locked", f"another process on this machine is working on run {path.stem}", hint=hint)
 
 
 # -- reading ---------------------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import fcntl
 import json
 import os
 from pathlib import Path
@@ -129,6 +130,16 @@ def test_only_one_process_goes_on_with_a_run():
     assert "locked" == caught.value.code
     journal.close()
     Journal.reopen(journal.run_id)[0].close()
+
+
+def test_a_process_that_only_looks_at_a_run_does_not_prevent_its_resumption(monkeypatch: pytest.MonkeyPatch):
+    path = written("a")
+    with path.open("rb") as reader:
+        fcntl.flock(reader, fcntl.LOCK_SH)  # as in `is_running`
+        monkeypatch.setattr("time.sleep", lambda _: reader.close())
+        journal, run = Journal.reopen(path.stem)
+    journal.close()
+    assert 2 == len(run.records)
 
 
 def test_a_disk_that_is_full_stops_the_run(monkeypatch: pytest.MonkeyPatch):
