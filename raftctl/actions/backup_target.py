@@ -318,8 +318,11 @@ class PartFile:
             is_mounted = error.errno in {errno.EBUSY, errno.EXDEV}
             hint = "if it is a mounted file, mount its directory instead" if is_mounted else _ELSEWHERE
             raise _failed(final, f"cannot be replaced: {error.strerror}", hint) from error
-        with self._reporting_write_errors():
+        try:
             sync_directory(final.parent)
+        except OSError as error:
+            message = f"{final} was saved, but a power failure may lose it: its directory cannot be synced: {error.strerror}"
+            raise CtlError("target_failed", message, hint=_ELSEWHERE) from error
 
     def remove(self) -> None:
         with contextlib.suppress(OSError):

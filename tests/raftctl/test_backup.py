@@ -263,6 +263,20 @@ def test_an_unfinished_file_has_one_writer_and_is_private(tmp_path):
     assert ((tmp_path / "x").read_bytes(), (tmp_path / "x").stat().st_mode & 0o777) == (b"abc", 0o600)
 
 
+def test_a_backup_whose_directory_cannot_be_synced_is_not_reported_as_missing(tmp_path, monkeypatch):
+    def fail(_directory):
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(backup_target, "sync_directory", fail)
+    part = PartFile(tmp_path / "x.part")
+    part.append(b"abc")
+    with pytest.raises(CtlError, match="x was saved, but a power failure may lose it") as caught:
+        part.finish(tmp_path / "x")
+    part.close()
+    assert "target_failed" == caught.value.code
+    assert b"abc" == (tmp_path / "x").read_bytes()
+
+
 def test_a_node_on_the_same_disk_never_waits_for_much(tmp_path, monkeypatch):
     synced = [0]
     monkeypatch.setattr(backup_target, "write_behind", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
