@@ -164,4 +164,7 @@ def _confirmed(options: argparse.Namespace, cluster: str, what: str) -> bool:
     Without a terminal, `--config` takes the place of `--confirm`, because node.toml names the cluster too.
     """
     is_scripted = options.config is not None and options.confirm is None and not sys.stdin.isatty()
-    return is_scripted or said_yes(options, cluster, what)
+    if is_scripted:
+        say(f"warning: this {what}")
+        return True
+    return said_yes(options, cluster, what)

@@ -106,3 +106,16 @@ def test_the_others_are_asked_with_the_certificates_of_node_toml(copy, tmp_path,
     monkeypatch.setattr(accept_copy, "bootstrap_call", ask)
     assert 0 == main(["accept-copy", "--config", str(tmp_path / "node.toml"), "--confirm", "demo"])
     assert {has_tls} == asked
+
+
+def test_a_script_that_is_not_asked_is_warned_of_the_loss(copy, tmp_path, capsys, monkeypatch):
+    listen = '[listen]\nmanagement = "127.0.0.1:1"\nraft = "127.0.0.1:2"\n'
+    (tmp_path / "node.toml").write_text(f'cluster = "demo"\nnode_id = 1\ndata_dir = "{copy}"\n{listen}', "utf-8")
+
+    async def ask(*_):
+        raise TransportError("nobody")
+
+    monkeypatch.setattr(accept_copy, "bootstrap_call", ask)
+    monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: False))
+    assert 0 == main(["accept-copy", "--config", str(tmp_path / "node.toml")])
+    assert mentions(capsys.readouterr().err, "may be lost", "nodes 2 and 3 will not return", "is accepted")
