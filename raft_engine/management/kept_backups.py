@@ -44,10 +44,13 @@ class KeptBackup:
 
         Raises:
             RaftError: The backup could not be created.
+            ProblemError: The backup was deleted before it was finished (`backup_not_found`).
         """
         self._touch()
         await asyncio.wait((self._making,), timeout=wait_s)
         self._touch()
+        if self._making.cancelled():
+            raise ProblemError("backup_not_found", "the backup was deleted before it was finished", hint="create a new one")
         return self._making.result() if self._making.done() else None
 
     @property

@@ -27,6 +27,7 @@ _ENDLESS: Final = 2**62
 """Stands for the size of a stream while that size is unknown."""
 _BEGIN_CODES: Final = (
     "busy",
+    "backup_not_found",
     "no_leader",
     "no_quorum",
     "blank",
