@@ -186,7 +186,8 @@ def _put_back(text: str, header: str, comments: str) -> str:
     """Return `text` with comments before the line `header`, or at the end."""
     if not comments:
         return text
-    at = text.find(header) if header else len(text)
+    found = re.search(f"^{re.escape(header)}", text, re.MULTILINE) if header else None
+    at = found.start() if found else len(text)
     return text[:at] + comments + text[at:]
 
 

@@ -19,7 +19,7 @@ import pytest
 import tomli
 import tomlkit
 
-from raftctl.config.editing import add_context, change_context
+from raftctl.config.editing import add_context, change_context, remove_context
 from raftctl.config.file import ContextEntry, NodeEntry, read_config
 from raftctl.config.known_clusters import KnownCluster, recall, remember
 from raftctl.local_cluster import Sandbox
@@ -98,6 +98,14 @@ def test_every_form_that_toml_has_can_be_changed(raftctl, form):
     shown = raftctl("context show -o json").data
     assert ("c", "5m", "manual") == (shown["name"], shown["timeout"], shown["nodes"]["2"]["driver"])
     assert raftctl.config.read_bytes().count(b"\r\n") in {0, raftctl.config.read_bytes().count(b"\n")}
+
+
+def test_a_header_in_a_comment_is_not_taken_for_the_next_context(raftctl):
+    raftctl.config.write_text("# [contexts.staging]\n" + USERS, "utf-8")
+    remove_context("orders")
+    text = raftctl.config.read_text("utf-8")
+    assert text.startswith("# [contexts.staging]\n")
+    assert "# The one to play with.\n[contexts.staging]\nendpoints" in text
 
 
 def test_a_file_that_is_mounted_by_itself_is_written_over(raftctl, monkeypatch):
