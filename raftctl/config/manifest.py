@@ -109,6 +109,8 @@ class Manifest:
             return None
         mounts = [one for one in _items(self._container, "volumeMounts") if path.is_relative_to(_text(one, "mountPath"))]
         innermost = max(mounts, key=lambda one: len(_text(one, "mountPath")), default=None)
+        if innermost is None:
+            return None
         for volume in _items(self._spec, "volumes"):
             host_path = _text(_field(volume, "hostPath"), "path")
             if host_path and _text(volume, "name") == _text(innermost, "name"):

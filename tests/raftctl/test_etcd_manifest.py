@@ -67,6 +67,12 @@ def test_every_form_that_is_read_is_written_and_keeps_its_comments():
         assert sorted(filter(None, values)) == sorted(["etcd", *OPTIONS.values(), MEMBERS, "existing"])
 
 
+def test_a_volume_without_a_name_holds_no_directory_that_is_not_mounted():
+    data = pod(volumeMounts=[])
+    del data["spec"]["volumes"][0]["name"]
+    assert Manifest(yaml.safe_dump(data).encode(), "etcd.yaml").on_host("data-dir") is None
+
+
 @pytest.mark.parametrize("data", [pod(command=["sh", "-c", "exec etcd --name=cp1"]), pod("/", "--config-file=/a"), {}])
 def test_a_manifest_that_cannot_be_edited_is_refused(data):
     with pytest.raises(CtlError, match="could not join"):
