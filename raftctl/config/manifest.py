@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any, Final, NamedTuple
 
+from raftctl.config.reading import read_bytes
 from raftctl.errors import CtlError, or_error, os_errors_as, usage
 
 _BYTES_MAX: Final = 1 << 20
@@ -178,8 +179,8 @@ def read_manifest(path: Path) -> Manifest:
         CtlError: `usage` if the file cannot be read or is not YAML.
     """
     hint = "run this as root on a control-plane node, or name the manifest after --from-kubeadm"
-    with os_errors_as("usage", f"{path} cannot be read", hint=hint), path.open("rb") as file:
-        return Manifest(file.read(_BYTES_MAX), str(path))
+    with os_errors_as("usage", f"{path} cannot be read", hint=hint):
+        return Manifest(read_bytes(path.absolute(), _BYTES_MAX), str(path))
 
 
 def _container_of_etcd(spec: Any) -> Any:

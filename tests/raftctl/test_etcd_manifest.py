@@ -11,7 +11,7 @@ import subprocess
 import pytest
 import yaml
 
-from raftctl.config.manifest import Manifest
+from raftctl.config.manifest import Manifest, read_manifest
 from raftctl.errors import CtlError
 from raftctl.runbook.etcd.machine_report import MachineReport, Needs
 from raftctl.runbook.etcd.static_pod import KUBEADM_SCRIPT, directories_of
@@ -71,6 +71,14 @@ def test_a_volume_without_a_name_holds_no_directory_that_is_not_mounted():
     data = pod(volumeMounts=[])
     del data["spec"]["volumes"][0]["name"]
     assert Manifest(yaml.safe_dump(data).encode(), "etcd.yaml").on_host("data-dir") is None
+
+
+def test_a_manifest_that_is_too_large_is_refused_rather_than_cut_off(tmp_path, monkeypatch):
+    text = yaml.safe_dump(pod())
+    monkeypatch.setattr("raftctl.config.manifest._BYTES_MAX", len(text))
+    (tmp_path / "etcd.yaml").write_text(text + "kind: Pod\n", "utf-8")
+    with pytest.raises(CtlError, match="larger than the limit"):
+        read_manifest(tmp_path / "etcd.yaml")
 
 
 @pytest.mark.parametrize("data", [pod(command=["sh", "-c", "exec etcd --name=cp1"]), pod("/", "--config-file=/a"), {}])
