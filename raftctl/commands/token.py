@@ -302,12 +302,13 @@ def _named_lines(folder: CertificateFolder, lines: Sequence[TokenLine], names: S
 
 def _has_own_credential(settings: Settings, lines: Sequence[TokenLine]) -> bool:
     """Return whether one of the lines admits the caller's token or certificate."""
-    with suppress(CtlError):  # the caller's own credential may be missing or unreadable
-        digest = digest_of(settings.token or "")
-        cert = settings.cert
-        for line in lines:
-            if line.digest == digest or (cert and line.host in certificates_in(cert)[0].hosts):
-                return True
+    with suppress(CtlError):  # the token may be missing or unreadable
+        if digest_of(settings.token or "") in {line.digest for line in lines}:
+            return True
+    with suppress(CtlError):  # and so may the certificate
+        if settings.cert:
+            hosts = certificates_in(settings.cert)[0].hosts
+            return any(line.host in hosts for line in lines)
     return False
 
 

@@ -176,3 +176,10 @@ def test_a_name_revokes_every_spelling(raftctl, here, typed):
 
 def test_a_token_made_in_another_directory_points_to_the_option(raftctl, here):
     assert "create a token with --dir" in raftctl("token create write shop").err
+
+
+def test_revoking_ones_own_token_warns_although_the_certificate_is_unreadable(raftctl, tokens, here):
+    raftctl("token create read other")
+    raftctl("token create write shop --to mine")
+    revoked = raftctl(f"token revoke other shop --token-file {here / 'mine'} --cert {here / 'missing.crt'}")
+    assert "you have revoked your own credential" in revoked.err
