@@ -9,6 +9,7 @@ import pytest
 
 from raftctl.runbook.journal import read_runs
 from raftctl.runbook.toml.format import parse
+from raftctl.runbook.toml.runbook import FileParams, FileRunbook
 from tests.messages import mentions
 from tests.raftctl.maintenance_cluster import OperationsCluster
 
@@ -40,6 +41,12 @@ def python(code: str) -> str:
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
 def test_the_examples_are_good(raftctl, path: Path):
     assert "is valid" in raftctl(f"runbook validate {path}").out
+
+
+@pytest.mark.parametrize(("driver", "role"), [("http", "admin"), ("manual", "operate")])
+def test_the_role_of_a_restart_depends_on_the_driver_that_a_parameter_names(driver: str, role: str):
+    text = HEAD + '[parameters.x]\n[[steps]]\ndo = "restart"\nnodes = "all"\ndriver = "{x}"'
+    assert role == FileRunbook(FileParams(text=text, where="book.toml", values={"x": driver})).role
 
 
 def test_there_are_three_examples():

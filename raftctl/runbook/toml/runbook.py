@@ -94,7 +94,7 @@ class FileRunbook(Runbook):
         if entry.do != "restart":
             return entry.do in {"purge-log", "drain", "undrain"}
         if entry.driver:
-            return entry.driver == "http"
+            return entry.driver.format_map(self._values(cluster="")) == "http"
         return "http" in self.params.drivers.values()
 
     @property
