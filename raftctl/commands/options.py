@@ -178,7 +178,8 @@ def _refuse_group_options(ctx: typer.Context, path: str, options: Mapping[str, A
     given = [name for name in options if str(ctx.get_parameter_source(name)).endswith("COMMANDLINE")]
     if given:
         called = ctx.invoked_subcommand
-        raise usage(f"--{given[0]} is not an option of {called}", see(f"{path} {called}", help=True))
+        flag = next(one.opts[0] for one in ctx.command.params if one.name == given[0])
+        raise usage(f"{flag} is not an option of {called}", see(f"{path} {called}", help=True))
 
 
 def _names_node(declared: Any) -> bool:

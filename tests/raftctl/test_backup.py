@@ -454,3 +454,7 @@ def test_anything_in_the_key_of_the_record_is_a_record_or_none(data):
         decode_record(data)
     except ValueError:
         return
+
+
+def test_an_option_of_snapshot_before_its_subcommand_is_named_as_typed(raftctl, tmp_path):
+    assert "--all is not an option of save" in raftctl(f"snapshot --all save {tmp_path / 'x'}", code=2).err
