@@ -23,7 +23,9 @@ def entry_range(text: str) -> tuple[LogIndex, LogIndex]:
     start, end, only = match.groups()
     first = int(only or start or 1)
     last = int(only or end or LAST)
-    if first > last or last > LAST:
+    if max(first, last) > LAST:
+        raise argparse.ArgumentTypeError(f"{text!r} goes beyond the highest possible index, {LAST}")
+    if first > last:
         raise argparse.ArgumentTypeError(f"{text!r} is an empty range: its start is after its end")
     return LogIndex(first), LogIndex(last)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import io
 import json
 import os
@@ -13,6 +14,7 @@ import sys
 import pytest
 
 from raft_engine.__main__ import main
+from raft_engine.commands.entries import entry_range
 from raft_engine.commands.text import entry_line
 from raft_engine.common.progress import ProgressBar
 from raft_engine.kv.disk_store import DiskStore
@@ -267,6 +269,12 @@ def test_entries_are_listed_for_scripts_without_loss(directory, capsys):
     assert bytes.fromhex(entries[1]["data_hex"]) == b"of another state machine"
     assert entries[2]["command"]["operations"][0]["key_base64"] == "/w=="
     assert entries[2]["command"]["operations"][0]["key"] == "\\xff"
+
+
+@pytest.mark.parametrize("text", [f"1..{2**63}", f"{2**63}..", f"{2**63}"])
+def test_a_range_beyond_every_index_is_not_called_empty(text):
+    with pytest.raises(argparse.ArgumentTypeError, match="highest possible index"):
+        entry_range(text)
 
 
 def test_only_what_is_in_the_log_can_be_listed(directory, capsys):
