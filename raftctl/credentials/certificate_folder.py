@@ -122,7 +122,11 @@ class CertificateFolder:
         return self.path / f"{stem}.crt"
 
     def key(self, stem: str) -> Path:
+        """Return the path of a key: in its machine's directory if there is one, and otherwise in this directory."""
         return self.machines.get(stem, self.path) / f"{stem}.key"
+
+    def _key_in_folder(self, stem: str) -> Path:
+        return self.path / f"{stem}.key"
 
     def has_key(self, stem: str) -> bool:
         """Return whether this directory has the key that belongs to a certificate.
@@ -149,11 +153,11 @@ class CertificateFolder:
         hint = Advice("to create a new CA, and keep trusting this one", self.renewing(_AUTHORITY))
         if not renew:
             check_absent([certificate, key], hint)
-        earlier = _read(certificate) if renew and certificate.exists() else b""
-        if domain is None and not earlier:
+        earlier_pem = _read(certificate) if renew and certificate.exists() else b""
+        if domain is None and not earlier_pem:
             raise usage("--domain is missing", "write --domain NAME, with the name of the cluster in node.toml")
         pair = new_authority(self.domain if domain is None else checked_domain(domain), days)
-        files = [NewFile(key, pair.key), NewFile(certificate, pair.certificate + earlier, PUBLIC)]
+        files = [NewFile(key, pair.key), NewFile(certificate, pair.certificate + earlier_pem, PUBLIC)]
         self.write(files, replaces=renew, hint=hint)
         return Made(certificate, key, read_certificates(pair.certificate)[0])
 
@@ -192,19 +196,24 @@ class CertificateFolder:
         """Make certificates, all or none, and give clients their roles."""
         authority = self._authority()
         domain = self.domain
-        paths = [(self.certificate(one.stem), self.key(one.stem)) for one in wanted]
-        existing = (one for one in wanted if self.certificate(one.stem).exists() or self.key(one.stem).exists())
-        hint = self._instead_of(next(existing, wanted[0]))
+        paths = [path for one in wanted for path in (self.certificate(one.stem), self.key(one.stem))]
+        hint = self._hint_if_existing(wanted)
         if not renew:
-            check_absent([path for pair in paths for path in pair], hint)
+            check_absent(paths, hint)
         files: list[NewFile] = []
         made: list[Made] = []
-        for one, (certificate, key) in zip(wanted, paths, strict=True):
+        with_role: list[tuple[Wanted, Certificate]] = []
+        for one in wanted:
+            key = self.key(one.stem)
             pair = self._signed(authority, one, domain)
-            files += [NewFile(key, pair.key), NewFile(certificate, pair.certificate, PUBLIC)]
-            made.append(Made(key.with_suffix(".crt"), key, read_certificates(pair.certificate)[0]))
+            about = read_certificates(pair.certificate)[0]
+            files += [NewFile(key, pair.key), NewFile(self.certificate(one.stem), pair.certificate, PUBLIC)]
+            certificate_beside_key = key.with_suffix(".crt")  # the machine's copy, if the node has a machine's directory
+            made.append(Made(certificate_beside_key, key, about))
+            if one.role:
+                with_role.append((one, about))
         self.write(files, replaces=renew, hint=hint)
-        self._admit([(one, new.about) for one, new in zip(wanted, made, strict=True) if one.role])
+        self._admit(with_role)
         return made
 
     def put_machine(self, cluster: str, machine: Machine, days: int | None) -> Path:
@@ -213,15 +222,17 @@ class CertificateFolder:
         The method must be called in a `together` block.
         """
         stem = f"node-{machine.node_id}"
-        place = self._place_of(stem)
+        directory = self._place_of(stem)
         if stem not in self.machines:
-            check_absent([place], "move it away, or choose another id, as in 7=HOST")
-            self._obsolete.append(self.key(stem))
-            self.machines[stem] = place
-        self.issue([wanted_node(machine.node_id, [machine.place[0]], days)], renew=True)
+            check_absent([directory], "move it away, or choose another id, as in 7=HOST")
+            # The node's key moves: the one here is deleted, and `issue` writes a new one to the machine's directory.
+            self._obsolete.append(self._key_in_folder(stem))
+            self.machines[stem] = directory
+        host = machine.place[0]
+        self.issue([wanted_node(machine.node_id, [host], days)], renew=True)
         authority = self.certificate(_AUTHORITY)
-        path = place / SETTINGS_FILE
-        if path.exists() and machine_in(place) is None:
+        path = directory / SETTINGS_FILE
+        if path.exists() and machine_in(directory) is None:
             hint = "correct it, or delete the directory so that it is created again"
             raise CtlError("config", f"{path} has no readable node_id and addresses; nothing was written", hint=hint)
         if path.exists():
@@ -230,11 +241,11 @@ class CertificateFolder:
             settings = with_tuning(settings_of(cluster, machine), self.machines.values())
         files = [
             NewFile(path, settings.encode(), PUBLIC),
-            NewFile(place / authority.name, self._content(authority), PUBLIC),
-            NewFile(place / TOKENS_FILE, self._content(self.tokens_file)),
+            NewFile(directory / authority.name, self._content(authority), PUBLIC),
+            NewFile(directory / TOKENS_FILE, self._content(self.tokens_file)),
         ]
         self.write(files, replaces=True)
-        return place
+        return directory
 
     def move_machine(self, machine: Machine) -> Path:
         """Write new addresses into the node.toml of a machine's directory, and return that file."""
@@ -249,23 +260,24 @@ class CertificateFolder:
         """
         stem = f"node-{node_id}"
         if (place := self.machines.pop(stem, None)) is not None:
-            own = [place / name for name in (f"{stem}.crt", f"{stem}.key", "ca.crt", TOKENS_FILE, SETTINGS_FILE)]
-            if set(place.iterdir()) <= set(own):
-                self._obsolete += [*own, place]
-        self._obsolete += [self.key(stem), self.certificate(stem)]
+            node_files = [place / name for name in (f"{stem}.crt", f"{stem}.key", "ca.crt", TOKENS_FILE, SETTINGS_FILE)]
+            if set(place.iterdir()) <= set(node_files):
+                self._obsolete += [*node_files, place]
+        self._obsolete += [self._key_in_folder(stem), self.certificate(stem)]
 
     @cached_property
     def machines(self) -> dict[str, Path]:
         """The directories of machines, by the stem of their node.
 
         A directory counts if it is next to the certificate directory, has the node's present certificate, and the
-        node's key is not kept in the certificate directory instead.
+        node's key is not kept in the certificate directory instead. `put_machine` and `remove_machine` update
+        the cached result.
         """
         found = {}
         for stem in (f"node-{node_id}" for node_id in self.node_ids()):
             with suppress(OSError, CtlError):
                 place = self._place_of(stem)
-                is_key_here = (self.path / f"{stem}.key").exists()
+                is_key_here = self._key_in_folder(stem).exists()
                 if not is_key_here and _read(place / f"{stem}.crt") == _read(self.certificate(stem)):
                     found[stem] = place
         return found
@@ -283,12 +295,12 @@ class CertificateFolder:
         return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"
 
     def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:
-        own = f"{wanted.stem}.{domain}"
-        names = [own]
+        owner = f"{wanted.stem}.{domain}"
+        names = [owner]
         if wanted.is_node:
-            names += [name for name in self._hosts(wanted, domain) if name != own]
+            names += [name for name in self._hosts(wanted, domain) if name != owner]
         else:
-            names.append(self._name_with_id(wanted, own))
+            names.append(self._name_with_id(wanted, owner))
         try:
             return new_certificate(authority, names, serves=wanted.is_node, days=wanted.days or self._days(wanted))
         except UnusableError as error:
@@ -305,6 +317,17 @@ class CertificateFolder:
             if present.not_after not in authority_expiries:
                 return max(1, round((present.not_after - present.not_before) / 86400))
         return NODE_DAYS if wanted.is_node else CLIENT_DAYS
+
+    def _hint_if_existing(self, wanted: Sequence[Wanted]) -> Advice:
+        """Return the hint that is shown if `issue` is refused because a file exists.
+
+        It is about the first certificate that has a file. If none has, a file may still appear before the write, so
+        the hint is about the first that is wanted.
+        """
+        for one in wanted:
+            if self.certificate(one.stem).exists() or self.key(one.stem).exists():
+                return self._instead_of(one)
+        return self._instead_of(wanted[0])
 
     def _instead_of(self, wanted: Wanted) -> Advice:
         """Return what to do about a certificate that exists already."""
@@ -323,17 +346,29 @@ class CertificateFolder:
             again.with_options(new_id=True, role=wanted.role),
         )
 
-    def _name_with_id(self, wanted: Wanted, own: str) -> str:
-        """Return the second DNS name of a client's certificate, which is its owner's name `own` with an id.
+    def _name_with_id(self, wanted: Wanted, owner: str) -> str:
+        """Return the second DNS name of a client's certificate, which is its owner's name with an id."""
+        name = self._reusable_name(wanted, owner) or with_new_id(owner)
+        if not is_domain(name):
+            raise usage(f"the DNS name {owner} is too long for a client certificate", "choose a shorter name")
+        return name
+
+    def _reusable_name(self, wanted: Wanted, owner: str) -> str | None:
+        """Return the name with an id that a renewal keeps, or None if the certificate needs a new id.
 
         A renewal keeps the id if it may, so that the nodes need no new tokens file.
         """
-        earlier = self._present_name_with_id(wanted.stem)
-        keeps_id = self._may_keep_id(wanted, earlier) and not wanted.has_new_id and owner_of(earlier) == own
-        name = earlier if keeps_id else with_new_id(own)
-        if not is_domain(name):
-            raise usage(f"the DNS name {own} is too long for a client certificate", "choose a shorter name")
-        return name
+        present_name = self._present_name_with_id(wanted.stem)
+        if wanted.role:
+            # A role adds a line to the tokens file. A line for an id that was removed would admit the old certificate again.
+            is_listed = any(line.host == present_name for line in self.tokens())
+            if not is_listed:
+                return None
+        elif self.is_revoked(wanted.stem):
+            return None
+        if wanted.has_new_id or owner_of(present_name) != owner:
+            return None
+        return present_name
 
     def _present_name_with_id(self, stem: str) -> str:
         """Return the DNS name with an id in a client's present certificate, or an empty string if there is none."""
@@ -341,16 +376,6 @@ class CertificateFolder:
         if not present.exists():
             return ""
         return next(filter(has_id, certificates_in(present)[0].hosts), "")
-
-    def _may_keep_id(self, wanted: Wanted, earlier: str) -> bool:
-        """Return whether a renewal may use the name `earlier` again. A revoked id is never kept.
-
-        A line in the tokens file admits every certificate with its id, including the earlier one. So a renewal
-        that gives a role keeps the id only if the file still lists it.
-        """
-        if wanted.role:
-            return any(line.host == earlier for line in self.tokens())
-        return not self.is_revoked(wanted.stem)
 
     def _hint_of(self, error: UnusableError) -> Hint:
         if isinstance(error, EncryptedKeyError):

@@ -4,6 +4,8 @@
     its directory is empty, or is an older copy           `RejoinBlank`
     its process is down, and its driver can start it      start it, and then choose
 
+`_must_start_first` recognises the last case, and `_needs_admission` decides between the other two.
+
 An unfinished run keeps its procedure, because its own steps change how the node looks: an admitted node is no
 longer empty, and a wiped node may be fenced like an older copy. The choice protects no data. Each procedure
 has its own rules, which refuse a node that has changed since the choice.
@@ -18,7 +20,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -47,40 +49,48 @@ from raftctl.runbook.steps.source_check import SOURCE_AGREES
 from raftctl.session import Session
 from raftctl.text import printable
 
+if TYPE_CHECKING:
+    from raftctl.cluster.models import NodeStatus
+
 _READ_S: Final = 600.0
 """The time for a node to read its log or its data, which is the longest wait that a node accepts."""
 _ENDPOINT_ONLY: Final = "http"
 """The driver that reaches a node only through its endpoint, and so cannot stop or start its process."""
 
 
-def rejoin(session: Session, params: RejoinParams, starter: str) -> None:
-    """Rebuild a node by the procedure that its state needs. `starter` is the driver for a process that is down."""
+def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
+    """Rebuild a node by the procedure that its state needs.
+
+    `params.driver` rebuilds the node, and `start_driver` first starts its process if that is down. They can differ
+    only in a local cluster without `--driver`, whose processes raftctl can start even if their driver is `http`.
+    """
     node = params.node
-    observed = _observe(session, node, starter)
+    observed = _observe(session, node, start_driver)
     keeping_vote = Rejoin(replace(params, blank=False))
     admitting = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
     dead = runner.dead_runs(session, admitting if params.blank else keeping_vote)
     unfinished_goal, progress = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
 
-    if _must_start_first(observed, params, starter, progress):
-        first = _StartFirst(replace(params, driver=starter))
+    if _must_start_first(observed, params, start_driver, progress):
+        first = _StartFirst(replace(params, driver=start_driver))
         if runner.approve(session, first, dead.files) is None:
             return
         observed = first.start_process(session, observed.cluster)
 
+    # With `--blank`, a node that has data is not wiped, so the command may be a repeat of one that has admitted it.
     may_follow_earlier_run = bool(unfinished_goal or dead.files or params.blank)
-    # A doubt about the earlier rebuild makes either runbook start anew.
+    doubt = ""
     if may_follow_earlier_run and not progress.undoing:
-        keeping_vote.doubt = admitting.doubt = printable(_doubt(session, observed, params, progress))
+        doubt = printable(_doubt(session, observed, params, progress))
 
-    was_admitting = unfinished_goal == admitting.goal and not admitting.doubt
-    if params.blank or _needs_admission(observed, node, progress, was_admitting=was_admitting):
-        runner.start(session, admitting, dead._replace(observed=observed))
-    else:
-        runner.start(session, keeping_vote, dead._replace(observed=observed))
+    continues_admission = unfinished_goal == admitting.goal and not doubt
+    must_admit = params.blank or _needs_admission(observed, node, progress, continues_admission=continues_admission)
+    runbook = admitting if must_admit else keeping_vote
+    runbook.doubt = doubt  # a doubt about the earlier rebuild makes either runbook start anew
+    runner.start(session, runbook, dead._replace(observed=observed))
 
 
-def _observe(session: Session, node: int, starter: str) -> Observation:
+def _observe(session: Session, node: int, start_driver: str) -> Observation:
     """Return the poll on which the choice is based.
 
     A silent node may only be slow, or may have led until a moment ago. If the choice depends on that, the node
@@ -92,7 +102,7 @@ def _observe(session: Session, node: int, starter: str) -> Observation:
         return observed
     replication = observed.replication(node)
     is_fenced = replication is not None and replication.state == Flow.REVERTED
-    if starter != _ENDPOINT_ONLY or is_fenced:
+    if start_driver != _ENDPOINT_ONLY or is_fenced:
         return session.observe_with_leader(full_timeout_for=[node])
     return observed
 
@@ -115,9 +125,9 @@ def _unfinished(
     return "", RunProgress()
 
 
-def _must_start_first(observed: Observation, params: RejoinParams, starter: str, progress: RunProgress) -> bool:
+def _must_start_first(observed: Observation, params: RejoinParams, start_driver: str, progress: RunProgress) -> bool:
     """Return whether the node's process is started before the choice. `progress` is that of the unfinished run."""
-    if starter == _ENDPOINT_ONLY or params.blank or progress.undoing:
+    if start_driver == _ENDPOINT_ONLY or params.blank or progress.undoing:
         return False
     is_stopped_by_run = params.driver != _ENDPOINT_ONLY and "stop" in progress.begun and "start" not in progress.done
     return _is_down(observed, params.node) and not is_stopped_by_run
@@ -156,23 +166,42 @@ def _is_down(observed: Observation, node: int) -> bool:
     return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
 
 
-def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, was_admitting: bool) -> bool:
+def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, continues_admission: bool) -> bool:
     """Return whether the node must be admitted with a new incarnation, which `RejoinBlank` does.
 
-    `progress` is that of the unfinished run, if there is one, and `was_admitting` says whether that run is a
-    `RejoinBlank`. The procedure of that run is kept if the node does not answer, or if the node looks as it does
-    because of that run. Otherwise the node's present state decides.
+    `progress` is that of the unfinished run, if there is one. `continues_admission` says whether that run is a
+    `RejoinBlank` whose result is not in doubt.
     """
     status = observed.status(node)
     if status is None:
-        return was_admitting
-    has_incarnation_of_run = status.incarnation == progress.facts.get("incarnation") and not status.is_older_copy
-    if was_admitting:
-        if progress.undoing or has_incarnation_of_run:
-            return True
-    elif has_incarnation_of_run and (progress.undoing or status.recovering is not None):
-        return False  # a `Rejoin` is under way, and its own wipe may have made the node look like an older copy
+        return continues_admission
+    if continues_admission and _is_admission_under_way(status, progress):
+        return True
+    if not continues_admission and _is_wipe_under_way(status, progress):
+        return False
     return has_lost_vote(observed, node)
+
+
+def _is_admission_under_way(status: NodeStatus, progress: RunProgress) -> bool:
+    """Return whether an unfinished `RejoinBlank` must go on, even if the node seems to have its vote.
+
+    A node with the run's incarnation owes that vote to the run, and a rollback must be finished in any case.
+    """
+    return progress.undoing or _has_incarnation_of_run(status, progress)
+
+
+def _is_wipe_under_way(status: NodeStatus, progress: RunProgress) -> bool:
+    """Return whether an unfinished `Rejoin` must go on, even if the node seems to have lost its vote.
+
+    The run's own wipe may make the node look like an older copy while it recovers, or while the run is rolled back.
+    A wipe keeps the incarnation, so it cannot explain a node that has another one.
+    """
+    return _has_incarnation_of_run(status, progress) and (progress.undoing or status.recovering is not None)
+
+
+def _has_incarnation_of_run(status: NodeStatus, progress: RunProgress) -> bool:
+    """Return whether the node has the incarnation that the run recorded, and does not report an older copy of it."""
+    return status.incarnation == progress.facts.get("incarnation") and not status.is_older_copy
 
 
 class _StartFirst(Rejoin):

@@ -108,12 +108,9 @@ def _current_record(request: Request, service: Service) -> Record:
     """Return the record of this node, with what has happened since it was written."""
     record = load_record()
     present = present_settings()
-    if installed := record.sent | present:
-        check_node(request, installed.get("cluster"), installed.get("node_id"), SETTINGS_FILE)
-    # The values that a killed installation has already written count as sent, and not as edits on the machine.
-    written = {name: value for name, value in record.writing.items() if present.get(name) == value}
-    sent = overlaid(record.sent, written) if record.sent and present else record.sent
-    record = replace(record, sent=sent, writing={})
+    if known_settings := record.sent | present:
+        check_node(request, known_settings.get("cluster"), known_settings.get("node_id"), SETTINGS_FILE)
+    record = _with_interrupted_writes(record, present)
     # Once the node works after a restart with the latest change, there is nothing left to roll back.
     works_after_restart = request.is_up and service.is_running and service.invocation != record.outdated
     if works_after_restart or not request.keeps_previous:
@@ -121,19 +118,34 @@ def _current_record(request: Request, service: Service) -> Record:
     return record
 
 
+def _with_interrupted_writes(record: Record, present: Settings) -> Record:
+    """Return the record in which the values that a killed installation has already written count as sent.
+
+    Otherwise they would be taken for edits on the machine. `present` is what node.toml holds.
+    """
+    if not record.sent or not present:  # an edit is a difference between the two, so there is none to mistake
+        return replace(record, writing={})
+    already_written = {name: value for name, value in record.writing.items() if present.get(name) == value}
+    return replace(record, sent=overlaid(record.sent, already_written), writing={})
+
+
 def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack) -> Changes:
     """Return the report and the ordered changes for a request.
 
-    No change is made yet, except that new software is built.
+    No change is made yet, except that new software is built. The changes create the user, save an unfinished record,
+    install the files and the software, save the final record, and then start the service and set the timers.
+
+    Each step that receives `changes` also fills in its part of `changes.report`, which later steps read.
     """
     changes = Changes()
     report = changes.report
     present = present_settings()
     software = prepare(request, changes, cleanup)
     _put_user(changes)
-    first_write = len(changes.actions)  # the record belongs to the service's user, so it cannot be written earlier
+    unfinished_at = len(changes.actions)  # the record belongs to the service's user, so it cannot be written earlier
 
-    new_settings, after = plan_settings(request, record, service, software, present, changes)
+    # These steps set the report's `settings`, `at_restart`, `revoked` and `has_data`, and may add to its `problems`.
+    new_settings, record_after = plan_settings(request, record, service, software, present, changes)
     credentials_before, credentials_after = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.revoked]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
@@ -144,27 +156,40 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     may_run = not report.problems and (request.is_member or not report.has_data)
     report.starts = may_run and service.is_to_start(request)
     is_upgrade = current_environment() != software.wanted.resolve()
-    switches = _put_software(request, record, software, changes, is_upgrade=is_upgrade)
+    will_switch = _put_software(request, record, software, changes, is_upgrade=is_upgrade)
 
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
     needing_restart = [name for name in changed_values if not name.startswith(RELOADED)]
-    if needing_restart or (switches and is_upgrade):
+    if needing_restart or (will_switch and is_upgrade):
         # The running process becomes outdated. Remember which process that is, and what a rollback would put back.
         previous = previous_of(record, present, needing_restart) if request.keeps_previous and present else None
-        after = replace(after, outdated=service.invocation, previous=previous)
-    is_outdated = is_upgrade or bool(report.at_restart) or after.outdated == service.invocation
-    report.needs_restart = service.is_running and is_outdated
+        record_after = replace(record_after, outdated=service.invocation, previous=previous)
+    report.needs_restart = _needs_restart(service, report, outdated_invocation=record_after.outdated, is_upgrade=is_upgrade)
 
-    after = replace(after, credentials=credentials_after, is_complete=True)
-    meanwhile = _unfinished_record(record, after, changed_values, credentials_before)
-    _put_record(meanwhile, after, service, changes, first_write)
+    record_after = replace(record_after, credentials=credentials_after, is_complete=True)
+    unfinished = _unfinished_record(record, record_after, changed_values, credentials_before)
+    _put_record(unfinished, record_after, service, changes, unfinished_at)
 
-    if report.starts:
-        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, after))
-    if may_run and not service.is_enabled:
-        changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
+    _put_service(request, record_after, service, changes, may_run=may_run)
     put_timers(request, changes)
     return changes
+
+
+def _needs_restart(service: Service, report: Report, *, outdated_invocation: str, is_upgrade: bool) -> bool:
+    """Return whether the node is running with other software or settings than the intended ones.
+
+    `outdated_invocation` is systemd's id of the process that ran when either was last changed.
+    """
+    started_before_change = service.invocation == outdated_invocation
+    return service.is_running and (is_upgrade or bool(report.at_restart) or started_before_change)
+
+
+def _put_service(request: Request, record: Record, service: Service, changes: Changes, *, may_run: bool) -> None:
+    """Add the changes that start the service, and enable it at boot."""
+    if changes.report.starts:
+        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, record))
+    if may_run and not service.is_enabled:
+        changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
 
 
 def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
@@ -191,26 +216,27 @@ def _put_user(changes: Changes) -> None:
 def _put_software(request: Request, record: Record, software: Software, changes: Changes, *, is_upgrade: bool) -> bool:
     """Add the switch to the intended software, unless it must wait for the node's restart. Return whether it was added."""
     report = changes.report
-    waits_for_restart = is_upgrade and not (request.switches or report.starts)
-    switches = not (waits_for_restart or report.problems)
+    may_switch_now = not is_upgrade or request.switches or report.starts
+    will_switch = may_switch_now and not report.problems
     if is_upgrade:
-        _report_version(request, software, report, switches=switches)
-    if switches:
+        _report_version(request, software, report, will_switch=will_switch)
+    if will_switch:
         switch(software.wanted, software.built, changes, all_links=not record.is_complete)
-    return switches
+    return will_switch
 
 
-def _put_record(meanwhile: Record, after: Record, service: Service, changes: Changes, first_write: int) -> None:
+def _put_record(unfinished: Record, after: Record, service: Service, changes: Changes, unfinished_at: int) -> None:
     """Add the writes of the record before and after the changes, and the reloads of systemd and the node.
 
-    `meanwhile` is saved before the action at position `first_write`, so the next installation can tell that this one
+    `unfinished` is saved before the action at position `unfinished_at`, so the next installation can tell that this one
     was killed, and which values it was writing. `after` is saved last, when the node has been told of the changes.
     If nothing changes except the origins of the settings, the record is saved without a reload or a line in the report.
     """
     stored = load_record()
     changes.report.is_copy_behind = after.origins != stored.origins
-    if changes.actions or replace(after, origins=stored.origins) != stored:
-        changes.actions.insert(first_write, meanwhile.save)
+    differs_beyond_origins = replace(after, origins=stored.origins) != stored
+    if changes.actions or differs_beyond_origins:
+        changes.actions.insert(unfinished_at, unfinished.save)
         changes.actions.append(partial(run, "systemctl", "daemon-reload"))
         if service.is_running:
             changes.actions.append(partial(run, "systemctl", "reload", SERVICE_UNIT))
@@ -219,7 +245,7 @@ def _put_record(meanwhile: Record, after: Record, service: Service, changes: Cha
         changes.actions.append(after.save)
 
 
-def _report_version(request: Request, software: Software, report: Report, *, switches: bool) -> None:
+def _report_version(request: Request, software: Software, report: Report, *, will_switch: bool) -> None:
     """Add the change of the version to the report.
 
     Raises:
@@ -229,13 +255,13 @@ def _report_version(request: Request, software: Software, report: Report, *, swi
     present = current_environment()
     difference = of_version(version_in(present), report.version)
     may_be_earlier = difference.is_downgrade or (present is not None and difference.old is None)
-    must_check_data = may_be_earlier and report.has_data and (switches or request.dry_run)
+    must_check_data = may_be_earlier and report.has_data and (will_switch or request.dry_run)
     if must_check_data and (why := why_unreadable(software.built, directory_of(report.settings))):
         raise InstallError(f"{why}; install a version that reads this format, or restore a backup on empty nodes")
     report.differences.append(difference)
     if present:
         report.replaces.append(f"replace the software in {present}")
-    if switches:
+    if will_switch:
         report.changes.append(str(difference))
     else:
         report.at_restart.append(str(difference))

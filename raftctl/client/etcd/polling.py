@@ -77,19 +77,19 @@ class Reply(msgspec.Struct, frozen=True):
 
 @dataclass
 class _Answers:
-    """The replies and the failures of one poll so far. `meant` is the id of the cluster that the command is for."""
+    """The replies and the failures of one poll so far. The expected cluster is the one that the command is for."""
 
-    meant: str
+    expected_cluster_id: str
     replies: list[Reply]
     failed: dict[str, NodeError]
 
     @property
     def own(self) -> list[Reply]:
-        return [reply for reply in self.replies if reply.cluster_id == self.meant]
+        return [reply for reply in self.replies if reply.cluster_id == self.expected_cluster_id]
 
     @property
     def foreign(self) -> list[Reply]:
-        return [reply for reply in self.replies if reply.cluster_id != self.meant]
+        return [reply for reply in self.replies if reply.cluster_id != self.expected_cluster_id]
 
     def not_asked(self, urls: Sequence[str]) -> list[str]:
         asked = {host_and_port(url) for url in self.failed} | {host_and_port(reply.url) for reply in self.replies}
@@ -117,14 +117,14 @@ class Poller:
     def observe(self, within_s: float) -> Observation:
         """Poll all endpoints, then the members that no endpoint led to. The URLs of a member are tried in turn."""
         replies, failed = self._ask(self.endpoints, within_s)
-        meant = self.identity.meant_among([reply.cluster_id for reply in replies])
-        answers = _Answers(meant, replies, failed)
+        expected_cluster_id = self.identity.meant_among([reply.cluster_id for reply in replies])
+        answers = _Answers(expected_cluster_id, replies, failed)
         if self._needs_remembered_members(answers):
             self._ask_also(answers, answers.not_asked(self.identity.urls), within_s)
-        members = _newest_members(answers.own)
-        while urls := self._next_urls(answers, members):
+        listed = _newest_members(answers.own)
+        while urls := self._next_urls(answers, listed):
             self._ask_also(answers, urls, within_s)
-        return self._observation(answers, members)
+        return self._observation(answers, listed)
 
     def _needs_remembered_members(self, answers: _Answers) -> bool:
         """Return whether to ask the members that were last seen, because the endpoints may not show the whole cluster.
@@ -132,12 +132,14 @@ class Poller:
         A runbook may have stopped the only endpoint, or an endpoint may have lost its data. But if an endpoint
         belongs to another cluster at the command's first contact, the remembered members are not asked.
         """
-        if answers.foreign and not self.identity.is_in_use:
+        is_first_contact = not self.identity.is_in_use
+        if answers.foreign and is_first_contact:
             return False
         known = self.identity.known
         are_all_behind = all(reply.status.header.revision < known.revision for reply in answers.own)
+        may_have_lost_data = are_all_behind or known.went_back
         has_member_list = bool(_newest_members(answers.own))
-        return not has_member_list or are_all_behind or known.went_back
+        return not has_member_list or may_have_lost_data
 
     def _next_urls(self, answers: _Answers, members: Sequence[Member]) -> list[str]:
         """Return one untried URL of each member that has not answered directly."""
@@ -151,20 +153,46 @@ class Poller:
         answers.failed |= failed
 
     def _observation(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
-        """Remember the members and where they answered. Return a row for each member, then the other rows."""
+        """Remember what a finished poll has found, and return it as an observation. `listed` is the newest member list."""
         # A member that started empty may have formed a cluster of its own, which has the same ids.
         split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and len(listed) > 1}
         replies = [reply for reply in answers.own if reply.member_id not in split_off]
         reply_of = _best_replies(replies)
 
         numbers = self.numbering.of(listed)
-        self.members = {numbers[member.id]: member for member in listed}
-        self.urls |= {numbers[member_id]: reply.url for member_id, reply in reply_of.items() if member_id in numbers}
-        members = [msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in listed]
+        self._remember(listed, numbers, reply_of)
+        members = [self._with_best_url_first(member) for member in listed]
 
         view = _view(replies, members, numbers)
+        rows = self._rows(answers, members, view, reply_of=reply_of, split_off=split_off)
+        went_back_from = self._learn(members, [reply.status for reply in replies])
+        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
+
+    def _remember(self, listed: Sequence[Member], numbers: Mapping[int, int], reply_of: Mapping[int, Reply]) -> None:
+        """Remember the members, and the URL at which each has answered. Both mappings are by member id."""
+        self.members = {numbers[member.id]: member for member in listed}
+        self.urls |= {numbers[member_id]: reply.url for member_id, reply in reply_of.items() if member_id in numbers}
+
+    def _with_best_url_first(self, member: Member) -> Member:
+        """Return the member with its client URLs reordered. The order depends on what `_remember` has stored."""
+        return msgspec.structs.replace(member, client_urls=self.urls_of(member))
+
+    def _rows(
+        self,
+        answers: _Answers,
+        members: Sequence[Member],
+        view: _View,
+        *,
+        reply_of: Mapping[int, Reply],
+        split_off: Mapping[int, Reply],
+    ) -> list[NodeReport]:
+        """Return a row for each member, and then the rows of other clusters, unlisted members and failed endpoints.
+
+        By member id, `split_off` has the replies of members that have formed a cluster of their own, and `reply_of`
+        has those of the others.
+        """
         rows = []
-        for member in sorted(members, key=lambda member: numbers[member.id]):
+        for member in sorted(members, key=lambda member: view.numbers[member.id]):
             if member.id in split_off:
                 rows.append(_split_off_row(split_off[member.id], member, view))
             elif member.id in reply_of:
@@ -172,17 +200,16 @@ class Poller:
             else:
                 rows.append(_silent_row(answers.failed, member, view))
         rows += self._foreign_rows(answers, members, answering=reply_of.keys())
-        rows += [_unlisted_row(reply) for member_id, reply in reply_of.items() if member_id not in numbers]
+        rows += [_unlisted_row(reply) for member_id, reply in reply_of.items() if member_id not in view.numbers]
         rows += self._failed_endpoints(answers.failed, members)
-        went_back_from = self._learn(members, [reply.status for reply in replies])
-        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
+        return rows
 
     def _foreign_rows(self, answers: _Answers, members: Sequence[Member], answering: Collection[int]) -> list[NodeReport]:
         """Return a row for each member of another cluster that answers at an endpoint, or in place of a member."""
         urls_of_silent = [url for member in members if member.id not in answering for url in member.client_urls]
         expected = {*self.endpoints, *urls_of_silent}
         hint = _RESTORED_APART if answering else self.identity.hint
-        return [_foreign_row(reply, answers.meant, hint) for reply in answers.foreign if reply.url in expected]
+        return [_foreign_row(reply, answers.expected_cluster_id, hint) for reply in answers.foreign if reply.url in expected]
 
     def _failed_endpoints(self, failed: Mapping[str, NodeError], members: Sequence[Member]) -> list[NodeReport]:
         """Return a row for each endpoint that has failed and is no member's URL."""
@@ -364,8 +391,8 @@ def _silent_row(failed: Mapping[str, NodeError], member: Member, view: _View) ->
     return view.row(member, view.membership.nodes[node].management, error=error)
 
 
-def _foreign_row(reply: Reply, meant: str, hint: Hint) -> NodeReport:
-    message = f"answers as a member of the cluster {reply.cluster_id}, not of the expected cluster {meant}"
+def _foreign_row(reply: Reply, expected_cluster_id: str, hint: Hint) -> NodeReport:
+    message = f"answers as a member of the cluster {reply.cluster_id}, not of the expected cluster {expected_cluster_id}"
     return NodeReport(node_id=None, management=reply.url, error=NodeError("other_cluster", message, Advice(hint)))
 
 
