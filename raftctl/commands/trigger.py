@@ -77,6 +77,10 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns
         raise
     etcd_election.check_leader(session, observed)
     replaces = force or is_interactive(session.settings)
+    if node is None and not replaces and not session.explains:
+        # Scripts of earlier releases fall back to `transfer-leader` on this refusal. A success would make them skip it.
+        hint = Advice("to transfer leadership instead", _again(session, Command("trigger elect", force=True)))
+        raise CtlError("not_supported", f"{etcd_election.NO_SUCH_CALL}, and the cluster has a leader", hint=hint)
     chosen = node or _candidate(observed, replaces=replaces)
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)

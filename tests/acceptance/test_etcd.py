@@ -75,7 +75,7 @@ def test_leadership_is_transferred_and_seen(cluster: EtcdCluster):
 
 def test_a_forced_election_is_a_transfer(cluster: EtcdCluster):
     before = leader_of(cluster)
-    assert cluster.data("trigger", "elect", "--yes")["changed"] is False
+    assert cluster.raftctl("trigger", "elect", "--yes").returncode == 5
     assert cluster.data("trigger", "elect", "--force", "--yes")["node"] == leader_of(cluster) != before
 
 

@@ -82,7 +82,14 @@ def test_a_plan_says_that_it_is_a_transfer_and_sends_nothing(raftctl, members, l
     assert members.requests == []
 
 
-@pytest.mark.parametrize("options", ["--yes", "m1 --force --yes"])
+@pytest.mark.parametrize("how", ["--yes", "--dry-run"])
+def test_a_script_of_an_earlier_release_is_still_refused(raftctl, members, how):
+    error = raftctl(f"elect {how} -o json", code=5).error
+    assert (error["code"], members.requests) == ("not_supported", [])
+    assert "--force" in error["hint"]
+
+
+@pytest.mark.parametrize("options", ["m1 --yes", "m1 --force --yes"])
 def test_the_leader_is_elected_already(raftctl, members, options):
     result = raftctl(f"trigger elect {options} -o json")
     assert (result.data["changed"], members.requests) == (False, [])
