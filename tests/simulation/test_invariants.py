@@ -128,7 +128,7 @@ def test_a_configuration_that_does_not_follow_is_noticed(simulation):
     stranger = uniform([peer(7), peer(8)], {})
     entry = make_entry(Term(1), NodeId(1), LogIndex(9), EntryKind.MEMBERSHIP, encode_membership(stranger))
     with pytest.raises(AssertionError, match="does not follow"):
-        simulation.checks._configuration_follows(entry)
+        simulation.checks._check_next_configuration(entry)
 
 
 def test_a_lease_that_outlives_the_next_leader_is_noticed(simulation, leader):
