@@ -317,7 +317,8 @@ class Runbook(abc.ABC):
 class Run:
     """One run of a runbook, as this process executes it. Steps get it as their argument.
 
-    A run without a journal is only planned, and can only list its steps and rules.
+    A run without a journal is only planned, and can only list its steps and rules. If it stands for a run that has
+    begun, it needs that run's `run_id`, because rules may read what was recorded under the id.
     """
 
     def __init__(
@@ -328,13 +329,15 @@ class Run:
         overrides: Sequence[str] = (),
         journal: Journal | None = None,
         lock: ClusterLock | None = None,
+        *,
+        run_id: str = "",
     ) -> None:
         self.runbook = runbook
         self.cluster_id = session.seen.cluster_id if session.seen is not None else ""
         self.session = session
         self.client: ClusterClient = session.client
         self.output = session.output
-        self.run_id = "" if journal is None else journal.run_id
+        self.run_id = run_id if journal is None else journal.run_id
         self.overrides = tuple(overrides)
         self.progress = progress
         self._journal = journal

@@ -31,7 +31,7 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
         return see("runs show", file.run_id)
     resume, *abort = file.next_commands
     try:
-        run = Run(session, runbook_of(file.began), file.progress, file.began.overrides)
+        run = Run(session, runbook_of(file.began), file.progress, file.began.overrides, run_id=file.run_id)
         steps = steps_left(run, undo=run.progress.undoing)
         failed = _refusals(run, observed, steps[0]) if steps else []
     except CtlError:

@@ -653,8 +653,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     if file.outcome not in RESUMABLE:
         _check_ended_as_asked(file, undo=undo)
     runbook = typed or runbook_of(file.began)
-    run = Run(session, runbook, file.progress, _overrides(session, file))
-    run.run_id = file.run_id
+    run = Run(session, runbook, file.progress, _overrides(session, file), run_id=file.run_id)
     goes_back = undo or run.progress.undoing
     what = _what(runbook, file, undo=goes_back)
     plan = Plan(cluster=file.began.cluster, what=what, findings=[], steps=[], tier=_tier(file), node=runbook.node)

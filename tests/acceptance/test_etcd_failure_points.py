@@ -29,6 +29,11 @@ def test_a_restore_keeps_the_writes_of_an_old_cluster_that_returned_and_went_off
     assert "kubeadm.sh load" not in lab.log.partition("raftctl runs resume")[2]
 
 
+def test_doctor_does_not_block_an_interrupted_restore(tmp_path: Path):
+    lab = play(tmp_path, Case("survivor", "kubeadm", "check-cp1-2", "killed", "members-visit", "fix"))
+    assert "cannot be written" not in lab.log
+
+
 def test_an_abort_leaves_the_members_alone_after_a_restore_from_another_machine(tmp_path: Path):
     lab = play(tmp_path, Case("restore", "command", "load-cp2-1", "killed", "colleague", "abort"))
     assert "has replaced this restore" in lab.log

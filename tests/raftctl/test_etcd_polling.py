@@ -236,3 +236,12 @@ def test_the_metrics_name_the_peers_that_a_member_cannot_reach():
     page = 'etcd_network_active_peers{Local="c",Remote="b"} 1\netcd_network_active_peers{Local="c",Remote="d"} 0\n'
     replies.metrics = lambda url, _within_s: metrics_of(page * ("m2" in url), 0.0)
     assert client_of(replies).unreached_peers([1, 2]) == {2: {3}}
+
+
+def test_a_file_in_place_of_the_sightings_blocks_no_restore(tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path))
+    state_path().mkdir(parents=True, exist_ok=True)
+    (state_path() / "sightings").touch()
+    assert sightings.seen("run") == set()
+    sightings.note("7", ["http://m1:2379"])
+    assert sightings.seen("run") == {("7", "http://m1:2379")}

@@ -39,8 +39,10 @@ def seen(run_id: str) -> set[tuple[str, str]]:
     Raises:
         CtlError: `config` if the state directory cannot be written.
     """
+    assert run_id, "without an id, the path would be that of the directory"
     path = _directory() / run_id
     with os_errors_as("config", f"{path} cannot be written", hint="free some disk space"):
+        _delete_file_in_place_of_directory()
         path.parent.mkdir(exist_ok=True, mode=0o700)
         path.touch()
         lines = path.read_text("utf-8", "replace").splitlines()
@@ -50,6 +52,12 @@ def seen(run_id: str) -> set[tuple[str, str]]:
 def forget(run_id: str) -> None:
     """Stop the recording for a run, and delete what was recorded."""
     (_directory() / run_id).unlink(missing_ok=True)
+
+
+def _delete_file_in_place_of_directory() -> None:
+    """Delete the empty file that `doctor` of 0.5.0 can leave there, which would block every restore."""
+    if _directory().is_file():
+        _directory().unlink(missing_ok=True)
 
 
 def _directory() -> Path:

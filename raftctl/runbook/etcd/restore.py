@@ -545,8 +545,10 @@ class EtcdRestore(Runbook):
 
     def _sighted(self, run: Run) -> set[tuple[int, str]]:
         """Return the members that any command of this machine has seen answering, each with the id of the cluster."""
+        if not run.run_id or not run.has_begun("build"):
+            return set()
         members = [*self.params.members.items(), *self.params.given_up.items()]
-        seen = sightings.seen(run.run_id) if run.has_begun("build") else set()
+        seen = sightings.seen(run.run_id)
         return {(node, cluster) for cluster, url in seen for node, member in members if url in member.client_urls}
 
     def _note_serving(self, run: Run, clusters: Mapping[int, str]) -> None:
