@@ -214,9 +214,9 @@ class HttpClusterClient:
         url = next((url for url in self._nodes.endpoints if host_and_port(url) in places), self._nodes.endpoints[0])
         return decoded(self._send(None, url, "POST", path, body, wait_s), models.ActionReply, url)
 
-    def abort_init(self) -> models.ActionReply:
-        url = self._nodes.endpoints[0]
-        return decoded(self._send(None, url, "POST", "/v1/init", {"abort": True}, 0.0), models.ActionReply, url)
+    def abort_init(self, node: int) -> models.ActionReply:
+        """Have `node` discard its preparation, and that of the members that were prepared with it."""
+        return self._call(node, "POST", "/v1/init", models.ActionReply, {"abort": True})
 
     def set_runtime_config(self, node: int, flags: Mapping[str, bool], *, wait_s: float) -> models.ActionReply:
         path = f"/v1/runtime-config?wait={_duration(wait_s)}"

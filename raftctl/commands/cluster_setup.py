@@ -86,25 +86,35 @@ def _init_action(session: Session, observed: Observation, members: dict[int, Add
 
 
 def _abort_action(session: Session, observed: Observation) -> Action:
-    """Return the action that cancels an init that never completed."""
+    """Return the action that cancels an init that never completed.
+
+    It goes to a prepared node if there is one, because only such a node knows the members of that init.
+    """
     cluster = observed.cluster
-
-    def send() -> ActionReply:
-        return session.engine.abort_init()
-
+    node = (_prepared(observed) or observed.statuses)[0].node_id
     return Action(
         name="init",
         what=f"abort the init of cluster {cluster}",
-        node=observed.statuses[0].node_id,
+        node=node,
         requested=requests.Init(abort=True),
         tier=Tier.MILD,
         has_work=True,
         cluster=cluster,
-        send=send,
-        seen=lambda after: _seen_formed(cluster, {}, after),
-        steps=[],
-        findings=[],
+        send=lambda: session.engine.abort_init(node),
+        seen=lambda after: _seen_aborted(node, after),
     )
+
+
+def _prepared(observed: Observation) -> list[NodeStatus]:
+    return [status for status in observed.statuses if status.bootstrap_state == "prepared"]
+
+
+def _seen_aborted(node: int, observed: Observation) -> str | None:
+    """Return the sentence that the init is cancelled, or None unless `node` is blank and no node is prepared."""
+    status = observed.status(node)
+    if status is None or status.bootstrap_state != "blank" or _prepared(observed):
+        return None
+    return "the preparation was discarded on every node that answers"
 
 
 def _seen_formed(cluster: str, members: Mapping[int, Address], observed: Observation) -> str | None:

@@ -163,6 +163,23 @@ def test_init_without_all_of_them_is_refused(cluster, raftctl):
     assert [] == cluster.mutations
 
 
+def test_an_abort_goes_to_a_node_that_is_prepared(blank, cluster, raftctl):
+    blank.nodes[3].update(birth="prepared")
+    raftctl("init --abort")
+    assert [("POST", 3, "/v1/init", {"abort": True})] == cluster.mutations
+
+
+@pytest.mark.parametrize(("afterwards", "code"), [("blank", 0), ("prepared", 7), ("started", 7)])
+def test_an_abort_whose_reply_is_lost_succeeds_only_if_the_node_is_blank(blank, cluster, raftctl, afterwards, code):
+    def reply_is_lost(request):
+        blank.nodes[3].update(birth=afterwards)
+        raise httpx.ReadError("connection reset", request=request)
+
+    blank.nodes[3].update(birth="prepared")
+    cluster.answers("/v1/init", reply_is_lost)
+    assert ("discarded" in raftctl("init --abort", code=code).out) == (code == 0)
+
+
 def test_a_timer_is_switched(cluster, raftctl):
     raftctl("runtime-config set enable_elect=off --node 2 --yes")
     assert cluster.nodes[2]["runtime_config"]["enable_elect"] is False
