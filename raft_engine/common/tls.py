@@ -269,7 +269,7 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
                 # Without a password OpenSSL would ask on the terminal.
                 context.load_cert_chain(chain, own.key, password=lambda: "")
     except OSError as error:
-        if _reason(error) in _OF_ANOTHER_KEY:
+        if is_about_another_key(error):
             raise TlsFileError(
                 f"{own.key} is not the key of {own.cert}", "use the key that was created with this certificate"
             ) from error
@@ -299,6 +299,11 @@ def _regular_chain(own: Credentials, cert: Path) -> Iterator[Path]:
                 "set TMPDIR, or put the certificate before its intermediates, in ASCII, each -----BEGIN on a new line",
             ) from error
         yield Path(copy.name)
+
+
+def is_about_another_key(error: OSError) -> bool:
+    """Return whether a certificate could not be loaded because the key belongs to another certificate."""
+    return _reason(error) in _OF_ANOTHER_KEY
 
 
 def _reason(error: OSError) -> str:

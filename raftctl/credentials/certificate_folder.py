@@ -29,7 +29,7 @@ from typing import Final, NamedTuple
 from raft_engine.common.certificates import Certificate, read_certificates
 from raft_engine.common.hosts import is_domain
 from raft_engine.common.installer.clients import NEW_BELOW, REVOKED
-from raft_engine.common.tls import read_credentials
+from raft_engine.common.tls import is_about_another_key, read_credentials
 from raft_engine.common.token_lines import TokenLine, owner_of
 from raftctl.advice import NAME, Advice, Command, Hint
 from raftctl.config.environment import variable
@@ -137,7 +137,7 @@ class CertificateFolder:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.certificate(stem), self.key(stem), password=b"")
         except OSError as error:
             # Only a missing key or another certificate's key counts. The code that uses a damaged file reports it.
-            return self.key(stem).exists() and getattr(error, "reason", "") != "KEY_VALUES_MISMATCH"
+            return self.key(stem).exists() and not is_about_another_key(error)
         return True
 
     def command(self, command: Command) -> Command:

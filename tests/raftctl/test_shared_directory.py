@@ -7,6 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ed25519
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from raftctl.client.discovery import Discovery
 from raftctl.commands import doctor
@@ -95,6 +97,13 @@ def test_a_key_from_before_a_colleagues_renewal_is_not_sent(raftctl, sent):
     old = Path("orders-1/node-1.key").read_text()
     raftctl("cert renew")
     Path("orders-1/node-1.key").write_text(old)
+    raftctl("cluster apply", code=5)
+    assert [f"node-{node}.key" in request.files for node, request in sent.items()] == [False, True]
+
+
+def test_a_key_of_another_kind_than_the_certificates_is_not_sent(raftctl, sent):
+    key = ed25519.Ed25519PrivateKey.generate()
+    Path("orders-1/node-1.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     raftctl("cluster apply", code=5)
     assert [f"node-{node}.key" in request.files for node, request in sent.items()] == [False, True]
 
