@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (73b280f4fae6). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (4dc1f3c9daa2). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -249,7 +249,7 @@ data:
         if secret is None:
             return f"the secret {release.admin_secret} does not exist"
         log_in(secret)
-        exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
+        exists = any((node["status"] or {}).get("bootstrap_state") == "started" for node in nodes())
         members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
         error = error_of("init", "--yes", *members)  # init also completes an interrupted init
         return "" if exists else error

@@ -50,7 +50,9 @@ class Cluster:
         self.errors: list[str] = []
 
     def nodes(self):
-        return [{"node_id": node, "role": role, "status": {"birth": "started"}} for node, role in self.roles.items()]
+        return [
+            {"node_id": node, "role": role, "status": {"bootstrap_state": "started"}} for node, role in self.roles.items()
+        ]
 
     def succeeds(self, *_health):
         return self.is_healthy

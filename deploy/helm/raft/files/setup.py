@@ -90,7 +90,7 @@ def try_to_form(release: Release, kubernetes: Kubernetes) -> str:
     if secret is None:
         return f"the secret {release.admin_secret} does not exist"
     log_in(secret)
-    exists = any((node["status"] or {}).get("birth") == "started" for node in nodes())
+    exists = any((node["status"] or {}).get("bootstrap_state") == "started" for node in nodes())
     members = [f"--member=https://{release.host(node)}:9101" for node in range(1, release.replicas + 1)]
     error = error_of("init", "--yes", *members)  # init also completes an interrupted init
     return "" if exists else error
