@@ -67,19 +67,20 @@ def on_applied(state: RaftState, upto: LogId, results: list[object], out: Outbox
     if state.apply_submitted < state.committed:
         apply_ready(state, out)
     writes = state.writes  # (index, ticket), in the order of the log
-    if writes and writes[0][0] <= upto.index:
-        first_applied = upto.index - len(results) + 1
-        first_write = writes[0][0]
-        log_ids = state.log.between(first_write, upto.index)
-        answers: list[tuple[Ticket, LogId, object]] = []
-        while writes and writes[0][0] <= upto.index:
-            index, ticket = writes.popleft()
-            answers.append((ticket, log_ids[index - first_write], results[index - first_applied]))
-        out.push(RespondWrites(answers))
+    if not writes or writes[0][0] > upto.index:
+        return
+    results_begin_at = upto.index - len(results) + 1
+    log_ids_begin_at = writes[0][0]
+    log_ids = state.log.between(log_ids_begin_at, upto.index)
+    answers: list[tuple[Ticket, LogId, object]] = []
+    while writes and writes[0][0] <= upto.index:
+        index, ticket = writes.popleft()
+        answers.append((ticket, log_ids[index - log_ids_begin_at], results[index - results_begin_at]))
+    out.push(RespondWrites(answers))
 
 
 def serve_reads(state: RaftState, out: Outbox) -> None:
-    """Answer the reads whose index is applied by now."""
+    """Answer the reads whose index is applied by now. A read has the index 0 until it gets its read index."""
     if not state.read_waiters:
         return
     ready = [number for number, read in state.read_waiters.items() if 0 < read.index <= state.applied.index]

@@ -96,16 +96,16 @@ def others_to_tell(me: PeerId, known: Known) -> set[PeerId]:
     """Return the learners of the known configurations. They may become voters, so they must know
     which boot of this node participates. Their answers are not needed.
     """
-    members = {peer for stored in known for peer in stored.membership.members() - stored.membership.voters()}
-    return {peer for peer in members if peer.node_id != me.node_id}
+    learners = {peer for stored in known for peer in stored.membership.members() - stored.membership.voters()}
+    return {peer for peer in learners if peer.node_id != me.node_id}
 
 
-def _in_force(known: Known, answers: Mapping[PeerId, Recollection]) -> list[Membership]:
-    """Return the newest configuration that is known to be committed, and all later configurations."""
-    pairs = [known, *((answer.committed_membership, answer.membership) for answer in answers.values())]
-    newest = max((committed for committed, _ in pairs), key=lambda stored: stored.log_id)
-    later = [stored.membership for stored in chain.from_iterable(pairs) if stored.log_id > newest.log_id]
-    return [newest.membership, *later]
+def _in_force(own_configs: Known, answers: Mapping[PeerId, Recollection]) -> list[Membership]:
+    """Return the newest configuration that is known to be committed, and then all later configurations."""
+    reports = [own_configs, *((answer.committed_membership, answer.membership) for answer in answers.values())]
+    newest_committed = max((committed for committed, _newest in reports), key=lambda stored: stored.log_id)
+    later = [stored.membership for stored in chain.from_iterable(reports) if stored.log_id > newest_committed.log_id]
+    return [newest_committed.membership, *later]
 
 
 def _is_replaced(me: PeerId, in_force: Sequence[Membership]) -> bool:
@@ -115,8 +115,8 @@ def _is_replaced(me: PeerId, in_force: Sequence[Membership]) -> bool:
     configuration nor a later one names this incarnation.
     """
     committed = in_force[0]
-    final = committed.configs[-1] if committed.configs else {}
-    return me.node_id in final and not any(membership.is_member(me) for membership in in_force)
+    committed_voters = committed.configs[-1] if committed.configs else {}
+    return me.node_id in committed_voters and not any(membership.is_member(me) for membership in in_force)
 
 
 def judge(
@@ -145,54 +145,66 @@ def judge(
 
 
 def _why_outdated(
-    me: PeerId, known: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
+    me: PeerId, own_configs: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
 ) -> str:
     """Return why this copy must never participate, or "" if no answer shows that."""
     for peer, answer in sorted(answers.items()):
-        newest = answer.took_part or answer.known
-        if newest is None or answer.copied not in _trusted(was_running):
+        # This directory must descend from the last boot of this node that the peer saw participate.
+        reported_boot = answer.took_part or answer.known
+        if reported_boot is None or not _is_reliable(answer, was_running=was_running):
             continue
-        if why := why_not_descended(lineage, newest, me.node_id):
+        if why := why_not_descended(lineage, reported_boot, me.node_id):
             return f"node {peer.node_id} reports: {why}"
-    if _is_replaced(me, _in_force(known, answers)):
+    if _is_replaced(me, _in_force(own_configs, answers)):
         return f"the cluster has another incarnation of node {me.node_id}"
     return ""
 
 
 def _what_is_missing(
-    me: PeerId, known: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
+    me: PeerId, own_configs: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
 ) -> str:
-    """Return what the node must still wait for, or "" if the answers suffice."""
-    asked = voters_to_ask(me, known, answers)
+    """Return what the node must still wait for, or "" if the answers suffice.
+
+    The module's docstring lists the conditions.
+    """
+    asked = voters_to_ask(me, own_configs, answers)
     silent = sorted(peer.node_id for peer in asked - answers.keys())
     if silent:
         return f"an answer from {_nodes(silent)}"
+
     # The leaders that the voters follow and the candidates that they voted for, which need not be voters.
-    followed = {answers[peer].vote.node_id for peer in asked} - {me.node_id, NOBODY}
-    counted = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed}
-    on_copies = [peer.node_id for peer, answer in sorted(counted.items()) if answer.copied not in _trusted(was_running)]
+    followed_ids = {answers[peer].vote.node_id for peer in asked} - {me.node_id, NOBODY}
+    relevant = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed_ids}
+    on_copies = [peer.node_id for peer in sorted(relevant) if not _is_reliable(relevant[peer], was_running=was_running)]
     if on_copies:
         return f"{_nodes(on_copies)} (also on a copied directory)"
-    present_boot_unknown_to = [peer.node_id for peer in sorted(asked) if answers[peer].known != lineage[0]]
-    if present_boot_unknown_to:
-        # They may still count an earlier process of this node, and its answers.
-        return f"{_nodes(present_boot_unknown_to)} to connect to it at its address"
-    silent_leaders = sorted(followed - {peer.node_id for peer in counted})
+
+    # A voter that does not know the present boot may still count an earlier process of this node.
+    unaware_voters = [peer.node_id for peer in sorted(asked) if answers[peer].known != lineage[0]]
+    if unaware_voters:
+        return f"{_nodes(unaware_voters)} to connect to it at its address"
+
+    silent_leaders = sorted(followed_ids - {peer.node_id for peer in relevant})
     if silent_leaders:
         return f"{_nodes(silent_leaders)}, which the others follow, to stop leading"
-    terms = {answer.vote.term for answer in counted.values()}
+
+    terms = {answer.vote.term for answer in relevant.values()}
     if was_running and len(terms) > 1:
         return "the other voters to agree on a term"
     return ""
 
 
-def _trusted(was_running: bool) -> set[str]:
-    """Return the values of `Recollection.copied` with which an answer counts.
+def _is_reliable(answer: Recollection, *, was_running: bool) -> bool:
+    """Return whether `answer` counts, given that its sender may itself be on a copy.
 
-    "" means that the answering node is on no copy. "moved" means that its directory was copied
-    after a clean stop, and so has lost nothing.
+    Args:
+        was_running: Whether the asking node's copy may have been taken from a running node.
     """
-    return {""} if was_running else {"", "moved"}
+    if answer.copied == "":  # the sender is on no copy
+        return True
+    if answer.copied == "moved":  # the sender's directory was copied after a clean stop, and has lost nothing
+        return not was_running
+    return False
 
 
 def _take_over(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId, Recollection]) -> HardState:
@@ -201,8 +213,10 @@ def _take_over(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId
     """
     term = max([mine.vote.term, *(answer.vote.term for answer in answers.values())])
     has_voted = mine.vote.term == term and mine.vote.node_id != NOBODY
+    continues_alone = not answers
     # The original may have voted in this term. A vote for itself keeps the copy from voting a second time.
-    vote = mine.vote if has_voted or not answers else Vote(term, me.node_id, committed=False)
+    vote = mine.vote if has_voted or continues_alone else Vote(term, me.node_id, committed=False)
+
     until = max([last, *(answer.last for answer in answers.values())])
     already_recovers_that_far = mine.recovery is not None and mine.recovery.until >= until
     if until <= last or already_recovers_that_far:

@@ -101,11 +101,7 @@ def campaign(
     """
     assert state.leader is None
     term = Term(max(state.term, state.refused_term) + 1)
-    timeout = state.election_timeout() if pre_vote else election_backoff.round_timeout(state)
-    # A transfer gets more time, so that distant voters can answer before a second term is needed.
-    # If no quorum is connected, more time would not help.
-    if transfer and has_quorum(state.membership.configs, state.connected | {state.me}):
-        timeout += state.config.election_timeout_max_ms
+    timeout = _round_duration(state, pre_vote=pre_vote, transfer=transfer)
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
     candidate.is_requested = requested
     state.candidate = candidate
@@ -122,11 +118,21 @@ def campaign(
         state.when_flushed(OwnVoteFlushed(term))
     out.report("campaign_started", f"{'pre-vote' if pre_vote else 'vote'} for term {term}", state.me.node_id)
     if candidate.ask_at is None:
-        _ask(state, candidate, out)
-    _count(state, candidate, now, out)
+        _request_votes(state, candidate, out)
+    _count_votes(state, candidate, now, out)
 
 
-def _ask(state: RaftState, candidate: CandidateState, out: Outbox) -> None:
+def _round_duration(state: RaftState, *, pre_vote: bool, transfer: bool) -> Millis:
+    """Draw the random duration of a new round."""
+    timeout = state.election_timeout() if pre_vote else election_backoff.round_timeout(state)
+    # A transfer gets more time, so that distant voters can answer before a second term is needed.
+    # If no quorum is connected, more time would not help.
+    if transfer and has_quorum(state.membership.configs, state.connected | {state.me}):
+        timeout += state.config.election_timeout_max_ms
+    return timeout
+
+
+def _request_votes(state: RaftState, candidate: CandidateState, out: Outbox) -> None:
     request = VoteRequest(candidate.term, state.log.last, candidate.pre_vote, candidate.leadership_transfer)
     for peer in sorted(state.membership.voters() - candidate.granted - {state.me}):
         out.push(SendMessage(peer, request))
@@ -146,17 +152,24 @@ def _remind_voters(state: RaftState, candidate: CandidateState, now: Millis, out
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Send the requests for votes that are due, and act on the end of the round or of the election timeout."""
     candidate = state.candidate
-    if candidate is not None and candidate.leadership_transfer and state.me not in candidate.granted:
-        _remind_voters(state, candidate, now, out)
-    if candidate is not None and candidate.ask_at is not None and now >= candidate.ask_at:
-        candidate.ask_at = None
-        candidate.refused.clear()
-        _ask(state, candidate, out)
-        _count(state, candidate, now, out)
+    if candidate is not None:
+        _send_due_requests(state, candidate, now, out)
     deadline = state.election_deadline if candidate is None else candidate.deadline
     if state.leader is not None or now < deadline:
         return
     _on_timeout(state, candidate, now, out)
+
+
+def _send_due_requests(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+    """Send the reminders of a transfer (rule 11), and the requests that have waited for a lease to end (rule 5)."""
+    is_storing_own_vote = state.me not in candidate.granted
+    if candidate.leadership_transfer and is_storing_own_vote:
+        _remind_voters(state, candidate, now, out)
+    if candidate.ask_at is not None and now >= candidate.ask_at:
+        candidate.ask_at = None
+        candidate.refused.clear()
+        _request_votes(state, candidate, out)
+        _count_votes(state, candidate, now, out)
 
 
 def _on_timeout(state: RaftState, candidate: CandidateState | None, now: Millis, out: Outbox) -> None:
@@ -223,18 +236,13 @@ def on_vote_request(state: RaftState, sender: PeerId, request: VoteRequest, now:
     check_own_entries(state, sender, request.last_log_id)
     reason = why_not_grant(state, sender, request, now)
     granted = not reason
-    if reason == "log" and not request.pre_vote:
-        state.refused_term = max(state.refused_term, request.term)
-    if reason == "vote" and not request.pre_vote:
-        _yield_to_rival(state, sender, request)
-    if granted and not request.pre_vote:
-        step_down(state, f"node {sender.node_id} is granted term {request.term}", now, out)
-        state.outgoing_leader = (state.known_leader or state.outgoing_leader) if request.leadership_transfer else None
-        state.known_leader = None
-        state.election_deadline = now + election_backoff.round_timeout(state)
-        wanted = Vote(request.term, sender.node_id, committed=False)
-        if wanted != state.vote:
-            save(state, wanted, out)
+    if not request.pre_vote:  # the answer to a pre-vote commits this node to nothing
+        if granted:
+            _grant_vote(state, sender, request, now, out)
+        elif reason == "log":  # the sender lacks entries
+            state.refused_term = max(state.refused_term, request.term)
+        elif reason == "vote":  # this node has voted for another candidate, perhaps itself
+            _yield_to_rival(state, sender, request)
     response = VoteResponse(
         term=request.term,
         pre_vote=request.pre_vote,
@@ -247,12 +255,29 @@ def on_vote_request(state: RaftState, sender: PeerId, request: VoteRequest, now:
     state.when_flushed(SendWhenFlushed(sender, response))
 
 
+def _grant_vote(state: RaftState, sender: PeerId, request: VoteRequest, now: Millis, out: Outbox) -> None:
+    """Give up the present leader, restart the election timer, and store the vote for `sender`."""
+    step_down(state, f"node {sender.node_id} is granted term {request.term}", now, out)
+    if request.leadership_transfer:
+        # If the request is a repetition, the first one has already moved the leader to `outgoing_leader`.
+        state.outgoing_leader = state.known_leader or state.outgoing_leader
+    else:
+        state.outgoing_leader = None
+    state.known_leader = None
+    state.election_deadline = now + election_backoff.round_timeout(state)
+    vote = Vote(request.term, sender.node_id, committed=False)
+    if vote != state.vote:
+        save(state, vote, out)
+
+
 def _yield_to_rival(state: RaftState, rival: PeerId, request: VoteRequest) -> None:
-    """Prolong this node's round if `rival`, a candidate of the same term, should begin the next one."""
+    """Prolong this node's round if `rival`, a candidate of the same term, should begin the next one (rule 10)."""
     candidate = state.candidate
     if candidate is None or candidate.pre_vote or candidate.has_yielded:
         return
-    if request.last_log_id > state.log.last or (request.last_log_id == state.log.last and rival < state.me):
+    has_later_log = request.last_log_id > state.log.last
+    wins_tie = request.last_log_id == state.log.last and rival < state.me
+    if has_later_log or wins_tie:
         candidate.has_yielded = True
         election_backoff.lengthen_rounds(state, candidate.term)  # the rival's rounds may be the longer ones
         candidate.deadline += state.config.election_timeout_max_ms * election_backoff.round_factor(state)
@@ -263,7 +288,7 @@ def on_own_vote_flushed(state: RaftState, term: Term, now: Millis, out: Outbox) 
     candidate = state.candidate
     if candidate is not None and not candidate.pre_vote and candidate.term == term:
         candidate.granted.add(state.me)
-        _count(state, candidate, now, out)
+        _count_votes(state, candidate, now, out)
 
 
 def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, now: Millis, out: Outbox) -> None:
@@ -289,45 +314,47 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
             # another voter does not answer.
             state.seen_greater_log = True
             candidate.deadline += state.config.election_timeout_max_ms
-    _count(state, candidate, now, out)
+    _count_votes(state, candidate, now, out)
 
 
-def _count(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+def _count_votes(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """Count the answers so far, and then win the round, lose it, or plan to ask again."""
     if not candidate.pre_vote and not candidate.leadership_transfer and lease_holds(state, now):
         # The round waits until this node's promise to the leader has ended. An only voter needs no answers,
         # and would otherwise win while the removed leader may still serve reads (rule 8).
         return
     configs = state.membership.configs
-    refused = candidate.refused.keys() if candidate.pre_vote else candidate.refused_for_good()
+    # In a round of real votes, a refusal because of a lease is not final (rule 5).
+    final_refusers = candidate.refused.keys() if candidate.pre_vote else candidate.refused_for_good()
     if state.me in candidate.granted and has_quorum(configs, candidate.granted):
         if candidate.pre_vote:
             campaign(state, now, out, pre_vote=False, requested=candidate.is_requested)
         else:
-            _establish(state, candidate, now, out)
-    elif is_lost(configs, refused):
+            _become_leader(state, candidate, now, out)
+    elif is_lost(configs, final_refusers):
         _lose(state, candidate, now, out)
     elif "lease" in candidate.refused.values() and candidate.ask_at is None:
-        _ask_again(state, candidate, now)
+        _schedule_next_requests(state, candidate, now)
 
 
 def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """End a round that a majority has refused, and set the time of the next one."""
-    report_removal = {peer for peer, reason in candidate.refused.items() if reason == "removed"}
-    state.is_removed = is_lost(state.membership.configs, report_removal)
+    voters_reporting_removal = {peer for peer, reason in candidate.refused.items() if reason == "removed"}
+    state.is_removed = is_lost(state.membership.configs, voters_reporting_removal)
     drop_candidacy(state, RefusalCode.ELECTION_LOST, f"a majority refused term {candidate.term}", out)
-    # A voter with more entries goes first: wait one longest timeout more (openraft: smaller-log
-    # timeout).
-    penalty = state.config.election_timeout_max_ms if state.seen_greater_log else 0
-    state.seen_greater_log = False
-    if state.is_removed:
+    if state.is_removed:  # rule 7
         penalty = state.config.election_timeout_max_ms * REMOVED_FACTOR
         out.report("removed", "the other voters report that this node is no longer a member", state.me.node_id, warning=True)
+    elif state.seen_greater_log:  # a voter with more entries goes first (openraft: smaller-log timeout)
+        penalty = state.config.election_timeout_max_ms
+    else:
+        penalty = 0
+    state.seen_greater_log = False
     state.election_deadline = now + state.election_timeout() + penalty
 
 
-def _ask_again(state: RaftState, candidate: CandidateState, now: Millis) -> None:
-    """Repeat the requests after refusals because of a lease.
+def _schedule_next_requests(state: RaftState, candidate: CandidateState, now: Millis) -> None:
+    """Set the time at which to repeat the requests, after refusals because of a lease.
 
     In the first heartbeat interval the requests are repeated soon, because the leases of one dead
     leader end together. Later they are repeated only if leases alone prevent a majority.
@@ -359,7 +386,7 @@ def _cause(state: RaftState, candidate: CandidateState) -> str:
     return "leader_unreachable"
 
 
-def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+def _become_leader(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """Become the leader of the candidate's term, and append that term's first entry."""
     state.candidate = state.outgoing_leader = None
     state.vote = Vote(candidate.term, state.me.node_id, committed=True)
@@ -373,17 +400,28 @@ def _establish(state: RaftState, candidate: CandidateState, now: Millis, out: Ou
     )
     state.leader = leader
     state.read_question = 0  # this node's reads wait in `waiting_reads`, and no longer for another leader's answer
-    me = state.me.node_id
-    before = state.log.last.node_id
-    facts: dict[str, object] = {"term": candidate.term, "leader": me, "before": before, "cause": _cause(state, candidate)}
-    out.report("leader_elected", f"node {me} leads term {candidate.term}", me, facts=facts)
+    _report_victory(state, candidate, out)
     sync_targets(state, leader)
     start_round(state, leader, now, out)
     append_as_leader(state, EntryKind.BLANK, [b""], now, out)
+    # This node may still hold writes from a transfer of its leadership in an earlier term.
     held = state.handed_over
     state.handed_over = None
     if held is not None and held.writes:
         on_writes_requested(state, held.writes, now, out)
+    _answer_elect_waiter(state, out)
+
+
+def _report_victory(state: RaftState, candidate: CandidateState, out: Outbox) -> None:
+    """Report the election. The log must still end with the previous leader's entry."""
+    me = state.me.node_id
+    before = state.log.last.node_id
+    facts: dict[str, object] = {"term": candidate.term, "leader": me, "before": before, "cause": _cause(state, candidate)}
+    out.report("leader_elected", f"node {me} leads term {candidate.term}", me, facts=facts)
+
+
+def _answer_elect_waiter(state: RaftState, out: Outbox) -> None:
+    """Tell the operator who requested the election, if there is one, that this node leads."""
     waiter = state.elect_waiter
     state.elect_waiter = None
     if waiter is not None:

@@ -172,9 +172,9 @@ class Engine:
         configuring.set_peers(state, out)
         participation.end_recovery(state, out)
         snapshotting.on_start(state, now)
-        alone = state.is_voter and len(state.membership.voters()) == 1
+        is_only_voter = state.is_voter and len(state.membership.voters()) == 1
         state.ticked_at = now
-        state.election_deadline = now if alone else now + state.election_timeout()
+        state.election_deadline = now if is_only_voter else now + state.election_timeout()
         return out.take()
 
     # -- events ------------------------------------------------------------------------------------
@@ -188,9 +188,10 @@ class Engine:
             self._on_message(event.sender, event.message, now)
         else:
             self._on_event(event, now)
-        pending = state.pending_io
+        pending = state.pending_io  # (id of the awaited write, action), oldest first
         while pending and pending[0][0] <= state.flushed_io:
-            self._do(pending.popleft()[1], now)
+            _io_id, action = pending.popleft()
+            self._run_flush_action(action, now)
         return self._out.take()
 
     def _on_event(self, event: LocalEvent, now: Millis) -> None:
@@ -260,10 +261,10 @@ class Engine:
     def _on_request(self, event: Request, now: Millis) -> None:
         state = self.state
         out = self._out
-        # A follower may be behind, so its check of `expect` would prove nothing. The follower
-        # answers with the leader's id instead.
-        forwards = isinstance(event, MembershipChangeRequested | WriteRequested) and state.leader is None
-        refusal = None if forwards else state.unexpected(event.expect)
+        # Only a leader serves these two requests. A follower may be behind, so its check of `expect`
+        # would prove nothing. It skips the check, and the rule then answers with the leader's id.
+        needs_leader = isinstance(event, MembershipChangeRequested | WriteRequested)
+        refusal = None if needs_leader and state.leader is None else state.unexpected(event.expect)
         if refusal is not None and isinstance(event, WriteRequested):
             replication.refuse_write(event, refusal, out)
         elif refusal is not None:
@@ -350,7 +351,7 @@ class Engine:
 
     # -- actions after a durable write -------------------------------------------------------------
 
-    def _do(self, action: FlushAction, now: Millis) -> None:
+    def _run_flush_action(self, action: FlushAction, now: Millis) -> None:
         state = self.state
         out = self._out
         if type(action) is SendWhenFlushed:

@@ -46,35 +46,14 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
     """Handle entries or a heartbeat from a leader."""
     if not _follow(state, sender, request.vote, now, out):
         lengthen_rounds(state, request.vote.term)  # this node may have given up on that leader too soon
-        # The refusal names no session, because the sender may lead again by now and have a new
-        # session with the same number.
-        refusal = AppendResponse(
-            vote=state.vote,
-            session=0,
-            check=False,
-            round=request.round,
-            accepted=False,
-            matching=BEFORE_LOG,
-            conflict=request.prev,
-            last=state.log.last,
-        )
+        refusal = _refusal_of_leader(state, request)
         state.when_flushed(SendWhenFlushed(sender, refusal))
         return
     prev = request.prev
     # Purged entries are committed, so they agree with the log of every leader.
     if prev.index >= state.log.purged.index and not state.log.has(prev):
         check_own_entries(state, sender, prev)
-        conflict = AppendResponse(
-            vote=state.vote,
-            session=request.session,
-            check=request.check,
-            round=request.round,
-            accepted=False,
-            matching=BEFORE_LOG,
-            conflict=prev,
-            # This tells the leader where the two logs may still agree.
-            last=state.log.last_at_or_below(prev.index, prev.term),
-        )
+        conflict = _conflict_response(state, request)
         if request.check:
             # The leader says that this node has acknowledged `prev` (rule 5).
             recover_upto(state, prev, "its log lacks entries that it had acknowledged", out)
@@ -101,6 +80,40 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
     _answer(state, sender, accepted, out)
 
 
+def _refusal_of_leader(state: RaftState, request: AppendRequest) -> AppendResponse:
+    """Return the answer to a sender that this node does not accept as its leader.
+
+    The answer names no session, because the sender may lead again by now and have a new session with
+    the same number.
+    """
+    return AppendResponse(
+        vote=state.vote,
+        session=0,
+        check=False,
+        round=request.round,
+        accepted=False,
+        matching=BEFORE_LOG,
+        conflict=request.prev,
+        last=state.log.last,
+    )
+
+
+def _conflict_response(state: RaftState, request: AppendRequest) -> AppendResponse:
+    """Return the answer to a request whose `prev` is missing from this log."""
+    prev = request.prev
+    return AppendResponse(
+        vote=state.vote,
+        session=request.session,
+        check=request.check,
+        round=request.round,
+        accepted=False,
+        matching=BEFORE_LOG,
+        conflict=prev,
+        # This tells the leader where the two logs may still agree.
+        last=state.log.last_at_or_below(prev.index, prev.term),
+    )
+
+
 def _follow(state: RaftState, sender: PeerId, vote: Vote, now: Millis, out: Outbox) -> bool:
     """Follow the leader elected with `vote`, unless a later term is known. Return whether this node
     follows it.
@@ -116,25 +129,28 @@ def _follow(state: RaftState, sender: PeerId, vote: Vote, now: Millis, out: Outb
 
 
 def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest, out: Outbox) -> LogId:
-    """Append the new entries, and return the last id that the request has confirmed."""
+    """Append the new entries, and return the last id up to which this log is known to match the leader's.
+
+    That id is never below the last purged entry, because purged entries are committed.
+    """
     entries = request.entries
     if not entries:
         return request.prev if request.prev.index >= state.log.purged.index else state.log.purged
     continues_log = entries[0].index == state.log.last.index + 1
     new = entries if continues_log else _new_entries(state, entries)
-    if new:
-        if state.led_upto.index:  # this process has been a leader
-            check_own_entries(state, sender, new[0].log_id)
-        before = new[0].index - 1
-        if before < state.log.last.index:
-            _truncate(state, before, out)
-        state.log.append(new)
-        out.push(AppendEntries(state.next_io(), new))
-        state.when_flushed(EntriesFlushed(state.log.last.index))
-        adopt(state, new, out)
-        return state.log.last
-    last = entries[-1].log_id
-    return last if last.index >= state.log.purged.index else state.log.purged
+    if not new:
+        last_sent = entries[-1].log_id
+        return last_sent if last_sent.index >= state.log.purged.index else state.log.purged
+    if state.led_upto.index:  # this process has been a leader
+        check_own_entries(state, sender, new[0].log_id)
+    keep_upto = new[0].index - 1
+    if keep_upto < state.log.last.index:
+        _truncate(state, keep_upto, out)
+    state.log.append(new)
+    out.push(AppendEntries(state.next_io(), new))
+    state.when_flushed(EntriesFlushed(state.log.last.index))
+    adopt(state, new, out)
+    return state.log.last
 
 
 def _new_entries(state: RaftState, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
@@ -222,16 +238,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
         out.push(ResetLog(state.next_io(), upto))
         answer_truncated_writes(state, 0, f"a snapshot up to entry {upto.index} replaced the log", out)
     answer_covered_writes(state, upto, out)
-    # Everything up to the end of the snapshot is now durable, committed, applied and purged.
-    state.snapshot = meta
-    state.applied = max(state.applied, upto)
-    state.apply_submitted = max(state.apply_submitted, upto.index)
-    state.committed = max(state.committed, upto.index)
-    state.flushed = max(state.flushed, upto.index)
-    state.purge_upto = max(state.purge_upto, upto)
-    state.purge_submitted = state.purge_upto
-    state.snapshot_tried = max(state.snapshot_tried, upto.index)
-    state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)
+    _advance_to_snapshot(state, meta)
     state.when_flushed(PurgeFlushed(upto))
     # The snapshot's configuration replaces those of the entries that it covers.
     later = [stored for stored in state.memberships if stored.log_id.index > upto.index]
@@ -244,6 +251,20 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
         sender, session, round_ = state.installing_for
         state.installing_for = None
         _answer_chunk(state, sender, session, round_, meta, meta.size_bytes, installed=True)
+
+
+def _advance_to_snapshot(state: RaftState, meta: SnapshotMeta) -> None:
+    """Record that everything up to the end of the snapshot is durable, committed, applied and purged."""
+    upto = meta.last_log_id
+    state.snapshot = meta
+    state.applied = max(state.applied, upto)
+    state.apply_submitted = max(state.apply_submitted, upto.index)
+    state.committed = max(state.committed, upto.index)
+    state.flushed = max(state.flushed, upto.index)
+    state.purge_upto = max(state.purge_upto, upto)
+    state.purge_submitted = state.purge_upto
+    state.snapshot_tried = max(state.snapshot_tried, upto.index)
+    state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)
 
 
 def _answer_chunk(

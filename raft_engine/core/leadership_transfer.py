@@ -46,10 +46,7 @@ def on_transfer_requested(state: RaftState, event: TransferLeaderRequested, now:
         out.respond(event.ticket, state.refuse_not_leader())
         return
     is_named = event.to != NOBODY
-    if is_named:
-        progress = next((item for item in leader.progress.values() if item.peer.node_id == event.to), None)
-    else:
-        progress = best_successor(state, leader, now)
+    progress = _progress_of(leader, event.to) if is_named else best_successor(state, leader, now)
     to = event.to if progress is None else progress.peer.node_id
     refusal = _why_not_transfer(state, leader, progress, to)
     if refusal is not None:
@@ -60,6 +57,11 @@ def on_transfer_requested(state: RaftState, event: TransferLeaderRequested, now:
     begin_transfer(state, leader, progress, now, out, is_named=is_named)
     if event.wait_ms <= 0:
         expire_waiter(state, now, out)
+
+
+def _progress_of(leader: LeaderState, node_id: NodeId) -> Progress | None:
+    """Return the replication to the node with this id, or None if there is none."""
+    return next((progress for progress in leader.progress.values() if progress.peer.node_id == node_id), None)
 
 
 def begin_transfer(state: RaftState, leader: LeaderState, to: Progress, now: Millis, out: Outbox, *, is_named: bool) -> None:
@@ -118,16 +120,31 @@ def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
         return
     if not transfer.is_named:
         progress = _switch_to_fitter_target(state, leader, transfer, progress, now)
-    timeout_ms = float(state.config.election_timeout_max_ms)
     if progress.matching == state.log.last.index:
-        round_trip_ms = min(progress.round_trips_ms, default=0.0)
-        transfer.deadline = now + timeout_ms + min(round_trip_ms, timeout_ms)
-        transfer.requested = True
-        leader.lease_given_up = True
-        out.push(SendMessage(transfer.to, TransferRequest(leader.vote, state.log.last)))
-    elif progress.heard_at is not None and progress.is_advancing(state.config, now):
-        renewed = min(progress.heard_at + timeout_ms, transfer.started_at + state.config.stall_timeout_ms)
-        transfer.deadline = max(transfer.deadline, renewed)
+        _ask_to_campaign(state, leader, transfer, progress, now, out)
+    else:
+        _extend_catch_up(state, transfer, progress, now)
+
+
+def _ask_to_campaign(
+    state: RaftState, leader: LeaderState, transfer: Transfer, target: Progress, now: Millis, out: Outbox
+) -> None:
+    """Send the request, allow an election timeout and a round trip for it (rule 6), and give up the lease (rule 7)."""
+    timeout_ms = float(state.config.election_timeout_max_ms)
+    round_trip_ms = min(target.round_trips_ms, default=0.0)
+    transfer.deadline = now + timeout_ms + min(round_trip_ms, timeout_ms)
+    transfer.requested = True
+    leader.lease_given_up = True
+    out.push(SendMessage(transfer.to, TransferRequest(leader.vote, state.log.last)))
+
+
+def _extend_catch_up(state: RaftState, transfer: Transfer, target: Progress, now: Millis) -> None:
+    """Give a target that is still storing entries an election timeout from its last answer (rule 5)."""
+    if target.heard_at is None or not target.is_advancing(state.config, now):
+        return
+    renewed_deadline = target.heard_at + float(state.config.election_timeout_max_ms)
+    latest_deadline = transfer.started_at + state.config.stall_timeout_ms
+    transfer.deadline = max(transfer.deadline, min(renewed_deadline, latest_deadline))
 
 
 def _switch_to_fitter_target(
@@ -149,7 +166,9 @@ def _switch_to_fitter_target(
 def on_transfer_response(state: RaftState, sender: PeerId, response: TransferResponse, now: Millis, out: Outbox) -> None:
     """End the transfer if the target refuses to campaign."""
     transfer = state.leader.transfer if state.leader is not None else None
-    if transfer is not None and transfer.to == sender and not response.accepted and response.vote.term == state.term:
+    if transfer is None or transfer.to != sender or response.vote.term != state.term:
+        return  # the response does not belong to the present transfer
+    if not response.accepted:
         detail = f"node {sender.node_id} refused to campaign: {response.reason}"
         _give_up(state, RefusalCode.TARGET_REFUSED, detail, now, out, extra={"reason": response.reason})
 

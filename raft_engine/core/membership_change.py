@@ -66,7 +66,8 @@ def _wait_or_answer(
         leader.changes.append(PendingChange(event.ticket, event.add_learners, now + event.wait_ms))
         return
     out.respond(
-        event.ticket, TriggerOutcome(False, True, f"the cluster has {state.members_in_words()} already", _effective(state))
+        event.ticket,
+        TriggerOutcome(False, True, f"the cluster has {state.members_in_words()} already", _describe_membership(state)),
     )
 
 
@@ -97,63 +98,85 @@ def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequeste
         nodes[peer.node_id] = address
         if not present.is_voter(peer):
             learners[peer.node_id] = peer.incarnation
-    before = present.configs[-1]
-    unknown = _unknown(state, event, learners)
-    if unknown is not None:
-        return unknown
-    voters = _voter_set(state, leader, event, learners)
-    if isinstance(voters, Refusal):
-        return voters
+    refusal = _refuse_unknown_nodes(state, event, learners)
+    if refusal is not None:
+        return refusal
+    old_voters = present.configs[-1]
+    new_voters = _wanted_voters(state, leader, event, learners)
+    if isinstance(new_voters, Refusal):
+        return new_voters
+    configs = (new_voters,) if new_voters == old_voters else (old_voters, new_voters)
+    new_learners = _learners_after(event, learners, old_voters, new_voters)
+    return _membership(configs, new_learners, nodes | event.set_addresses)
+
+
+def _learners_after(
+    event: MembershipChangeRequested, learners: VoterSet, old_voters: VoterSet, new_voters: VoterSet
+) -> VoterSet:
+    """Return `learners` with the voters that the change demotes, and without the nodes that it promotes or removes."""
     if event.retain:
-        learners |= {removed: before[removed] for removed in before.keys() - voters.keys()}
-    gone = event.remove_learners | event.remove_members
-    # An incarnation that is to be a voter is no longer a learner.
-    learners = {
-        node: incarnation for node, incarnation in learners.items() if voters.get(node) != incarnation and node not in gone
-    }
-    configs = (voters,) if voters == before else (before, voters)
-    return _membership(configs, learners, nodes | event.set_addresses)
+        demoted = {node_id: old_voters[node_id] for node_id in old_voters.keys() - new_voters.keys()}
+        learners = learners | demoted
+    removed_ids = event.remove_learners | event.remove_members
+    remaining: VoterSet = {}
+    for node_id, incarnation in learners.items():
+        is_voter = new_voters.get(node_id) == incarnation
+        if not is_voter and node_id not in removed_ids:
+            remaining[node_id] = incarnation
+    return remaining
 
 
-def _unknown(state: RaftState, event: MembershipChangeRequested, learners: VoterSet) -> Refusal | None:
+def _refuse_unknown_nodes(state: RaftState, event: MembershipChangeRequested, learners: VoterSet) -> Refusal | None:
     """Return a refusal if the change names a node that is not a member, or not a learner."""
     members = learners.keys() | state.membership.configs[-1].keys()
-    unknown = (event.remove_voters | event.remove_members).union(event.set_addresses) - members
-    if unknown:
-        return _not_found(state, min(unknown), "a member")
-    no_learners = event.remove_learners.difference(learners)
-    return _not_found(state, min(no_learners), "a learner") if no_learners else None
+    must_be_members = (event.remove_voters | event.remove_members).union(event.set_addresses)
+    not_members = must_be_members - members
+    if not_members:
+        return _not_found(state, min(not_members), "a member")
+    not_learners = event.remove_learners.difference(learners)
+    if not_learners:
+        return _not_found(state, min(not_learners), "a learner")
+    return None
 
 
-def _voter_set(
+def _wanted_voters(
     state: RaftState, leader: LeaderState, event: MembershipChangeRequested, learners: VoterSet
 ) -> VoterSet | Refusal:
-    """Return the wanted voters with their incarnations. A requested voter gets the incarnation of
-    the learner with its id, if there is one.
+    """Return the wanted voters with their incarnations.
+
+    A node that returned blank can be a voter in its old incarnation and a learner in its new one. It
+    gets the learner's incarnation only if the request names the node.
     """
-    present = state.membership.configs[-1]
+    old_voters = state.membership.configs[-1]
     named_in_request = (event.voters or frozenset()) | event.add_voters
     # `event.voters` replaces the whole set. If it is None, the additions and removals apply to the present voters.
-    wanted = (present.keys() if event.voters is None else event.voters) | event.add_voters
-    wanted = wanted - event.remove_voters - event.remove_members
-    if not wanted:
+    base_ids = old_voters.keys() if event.voters is None else event.voters
+    wanted_ids = (base_ids | event.add_voters) - event.remove_voters - event.remove_members
+    if not wanted_ids:
         return Refusal(RefusalCode.EMPTY_MEMBERSHIP, "a cluster needs at least one voter", state.me.node_id)
-    result: VoterSet = {}
-    for node_id in sorted(wanted):
-        # Only a request that names the node replaces a voter's incarnation by the learner's.
+    new_voters: VoterSet = {}
+    for node_id in sorted(wanted_ids):
         learner_incarnation = learners.get(node_id) if node_id in named_in_request else None
-        incarnation = learner_incarnation or present.get(node_id)
+        incarnation = learner_incarnation or old_voters.get(node_id)
         if incarnation is None:
-            refusal = _not_found(state, node_id, "a learner or voter")
-            return Refusal(RefusalCode.LEARNER_NOT_FOUND, refusal.detail, refusal.leader, hint="add it as a learner first")
-        is_promoted = present.get(node_id) != incarnation
-        if is_promoted:
-            lacks = _what_it_lacks(state, leader.progress.get(PeerId(node_id, incarnation)))
-            if lacks:
-                hint = "wait until the node has caught up: add it with the option blocking, or check its lag"
-                return Refusal(RefusalCode.TARGET_LAGGING, f"node {node_id} {lacks}", state.me.node_id, hint=hint)
-        result[node_id] = incarnation
-    return result
+            not_found = _not_found(state, node_id, "a learner or voter")
+            return Refusal(
+                RefusalCode.LEARNER_NOT_FOUND, not_found.detail, not_found.leader, hint="add it as a learner first"
+            )
+        is_promoted = old_voters.get(node_id) != incarnation
+        if is_promoted and (refusal := _why_not_promote(state, leader, PeerId(node_id, incarnation))) is not None:
+            return refusal
+        new_voters[node_id] = incarnation
+    return new_voters
+
+
+def _why_not_promote(state: RaftState, leader: LeaderState, learner: PeerId) -> Refusal | None:
+    """Return a refusal if `learner` has not caught up (rule 2)."""
+    lacks = _what_it_lacks(state, leader.progress.get(learner))
+    if not lacks:
+        return None
+    hint = "wait until the node has caught up: add it with the option blocking, or check its lag"
+    return Refusal(RefusalCode.TARGET_LAGGING, f"node {learner.node_id} {lacks}", state.me.node_id, hint=hint)
 
 
 def _what_it_lacks(state: RaftState, progress: Progress | None) -> str:
@@ -207,18 +230,18 @@ def on_progress(state: RaftState, now: Millis, out: Outbox) -> None:
             _append(state, _membership(membership.configs[-1:], membership.learners, membership.nodes), now, out)
         return
     if leader.changes:
-        _answer(state, leader, out)
+        _answer_finished_changes(state, leader, out)
     if not membership.is_voter(state.me):
         _hand_over_if_removed(state, leader, now, out)
     elif not handed_over:
         _readmit(state, leader, membership, now, out)
 
 
-def _answer(state: RaftState, leader: LeaderState, out: Outbox) -> None:
+def _answer_finished_changes(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     waiting = []
     for change in leader.changes:
         if _caught_up(state, leader, change.learners):
-            out.respond(change.ticket, TriggerOutcome(True, True, state.members_in_words(), _effective(state)))
+            out.respond(change.ticket, TriggerOutcome(True, True, state.members_in_words(), _describe_membership(state)))
         else:
             waiting.append(change)
     leader.changes = waiting
@@ -250,10 +273,10 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
             if peer in leader.progress
         ]
         detail = f"the change to {state.members_in_words()} continues{''.join(behind)}"
-        out.respond(change.ticket, TriggerOutcome(True, False, detail, _effective(state)))
+        out.respond(change.ticket, TriggerOutcome(True, False, detail, _describe_membership(state)))
 
 
-def _effective(state: RaftState) -> dict[str, object]:
+def _describe_membership(state: RaftState) -> dict[str, object]:
     """Describe the effective configuration for `TriggerOutcome.effective`."""
     membership = state.membership
     return {
@@ -282,10 +305,13 @@ def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, ou
     transfer = leader.transfer
     if transfer is None:
         best = best_successor(state, leader, now)
-        if best is None or not (best.connected or best.matching == state.log.last.index):
+        if best is None:
             return
-        leader.transfer = transfer = Transfer(best.peer, now, now + state.config.election_timeout_max_ms, is_named=False)
-        hand_over(state, now, out)
+        if not best.connected and best.matching != state.log.last.index:
+            return  # it lacks entries, and cannot be sent them
+        transfer = Transfer(best.peer, now, now + state.config.election_timeout_max_ms, is_named=False)
+        leader.transfer = transfer
+        hand_over(state, now, out)  # this sets `transfer.requested` if the successor holds every entry
     if transfer.requested:
         to = transfer.to.node_id
         step_down(state, f"node {state.me.node_id} was removed; node {to} is asked to lead", now, out)
@@ -319,7 +345,16 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
     The configuration itself shows that a re-admission has begun, so any later leader completes the
     re-admission.
     """
-    # The second step: a learner that has the id of a voter, and has caught up, takes that voter's place.
+    has_appended = _promote_returned_node(state, leader, membership, now, out)
+    if not has_appended:
+        _add_returned_node_as_learner(state, leader, membership, now, out)
+
+
+def _promote_returned_node(state: RaftState, leader: LeaderState, membership: Membership, now: Millis, out: Outbox) -> bool:
+    """Let a learner that has the id of a voter, and has caught up, take that voter's place.
+
+    Return whether there was such a learner.
+    """
     for node_id, incarnation in sorted(membership.learners.items()):
         target = leader.progress.get(PeerId(node_id, incarnation))
         if node_id in membership.configs[-1] and target is not None and is_at_line_rate(state, target):
@@ -327,8 +362,14 @@ def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now:
             del learners[node_id]
             voters = membership.configs[-1] | {node_id: incarnation}
             _append(state, _membership((membership.configs[-1], voters), learners, membership.nodes), now, out)
-            return
-    # The first step: a new incarnation that answers at a member's address becomes a learner.
+            return True
+    return False
+
+
+def _add_returned_node_as_learner(
+    state: RaftState, leader: LeaderState, membership: Membership, now: Millis, out: Outbox
+) -> None:
+    """Add one new incarnation that answers at a member's address as a learner, if it may return."""
     for progress in leader.progress.values():
         if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
             node_id = progress.peer.node_id

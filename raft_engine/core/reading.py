@@ -12,7 +12,11 @@ Rules:
    request.
 5. A node that is recovering, excluded or out of service (`damage`) serves no read.
 6. While a stalled disk holds up the entries that a read needs, the read is refused at the next tick.
-Reads share rounds: reads that arrive during a round wait for the next round.
+
+A *round* is one heartbeat to every other member. Reads that arrive during a round share the next one.
+The reads of one event wait under one *number*, which is their key in `state.read_waiters`. Their index
+is 0 until they get their read index.
+
 Source: dissertation 6.4; openraft `raft/linearizable_read/`; etcd `read_only.go`.
 """
 
@@ -104,8 +108,7 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
     Only the answer to the current request counts. An answer to an earlier request, or to a request
     from before a restart, may be out of date.
 
-    An answer with the index 0 is a refusal by a node that does not lead. A waiting read has the index
-    0 until it gets its read index.
+    An answer with the index 0 is a refusal by a node that does not lead.
     """
     if response.request_id != state.read_question or not state.read_question:
         return
@@ -115,13 +118,15 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
         # The leader has just lost or transferred leadership. The next leader answers these reads,
         # or they are requested again.
         return
-    asked = [number for number, read in state.read_waiters.items() if number <= response.request_id and not read.index]
-    for number in asked:
+    covered_reads = [
+        number for number, read in state.read_waiters.items() if number <= response.request_id and not read.index
+    ]
+    for number in covered_reads:
         if is_refused:
             out.respond_reads(state.read_waiters.pop(number).tickets, _not_leader(state, response.leader))
         else:
             state.read_waiters[number].index = response.index
-    if asked:
+    if covered_reads:
         serve_reads(state, out)
     # The reads that arrived after the request need a request of their own (rule 4).
     if state.leader is None and any(not read.index for read in state.read_waiters.values()):
@@ -214,8 +219,8 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
         return
     if state.stall_holds_up_entries():
         _refuse_unapplied(state, out)
-    unanswered = state.leader is None and any(not read.index for read in state.read_waiters.values())
-    if unanswered and now >= state.read_asked_at + state.config.election_timeout_min_ms:
+    waits_for_leader = state.leader is None and any(not read.index for read in state.read_waiters.values())
+    if waits_for_leader and now >= state.read_asked_at + state.config.election_timeout_min_ms:
         _ask_leader(state, now, out, again=True)
     for number in [number for number, read in state.read_waiters.items() if now >= read.deadline]:
         _end_wait(state, number, out)
@@ -228,9 +233,15 @@ def _refuse_unapplied(state: RaftState, out: Outbox) -> None:
 
 
 def _end_wait(state: RaftState, number: int, out: Outbox) -> None:
+    """Refuse the reads under `number` as timed out, and say what they were waiting for."""
     read = state.read_waiters.pop(number)
-    detail = f"index {read.index} is not applied yet" if read.index else "no quorum has confirmed the leader"
-    extra = {} if read.index or state.leader is None else _confirmed_by(state, state.leader, number)
+    extra: dict[str, object] = {}
+    if read.index:
+        detail = f"index {read.index} is not applied yet"
+    else:
+        detail = "no quorum has confirmed the leader"
+        if state.leader is not None:
+            extra = _confirmed_by(state, state.leader, number)
     refusal = Refusal(RefusalCode.TIMED_OUT, f"the read was not served in time: {detail}", state.known_leader, extra=extra)
     out.respond_reads(read.tickets, refusal)
 
@@ -241,7 +252,7 @@ def _confirmed_by(state: RaftState, leader: LeaderState, number: int) -> dict[st
     """
     round_ = next((read.round for read in leader.reads if read.number == number and read.requester is None), None)
     voters = state.membership.voters()
-    got = {state.me} & voters
-    if round_ is not None:
-        got |= {peer for peer, item in leader.progress.items() if item.counts and item.acked_round >= round_} & voters
-    return {"cluster": state.membership.voter_ids(), "got": sorted(peer.node_id for peer in got)}
+    answered = {state.me}
+    if round_ is not None:  # otherwise the read's round has not begun
+        answered |= {peer for peer, target in leader.progress.items() if target.counts and target.acked_round >= round_}
+    return {"cluster": state.membership.voter_ids(), "got": sorted(peer.node_id for peer in answered & voters)}

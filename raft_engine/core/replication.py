@@ -60,24 +60,32 @@ def on_writes_requested(state: RaftState, writes: list[ClientWrite], now: Millis
     leader = state.leader
     if leader is None:
         handed_over = state.handed_over
-        if handed_over is not None and len(handed_over.writes) + len(writes) <= state.config.api_channel_size:
+        if handed_over is not None and _can_hold(state, handed_over.writes, writes):
             handed_over.writes.extend(writes)
-            return
-        refusal: Refusal | None = state.refuse_not_leader()
-    elif leader.transfer is not None and len(leader.held_writes) + len(writes) <= state.config.api_channel_size:
+        else:
+            _refuse_all(writes, state.refuse_not_leader(), out)
+        return
+    if leader.transfer is not None and _can_hold(state, leader.held_writes, writes):
         # The transfer ends within a bounded time: the caller then gets the address of the new
         # leader, or its write is appended here.
         leader.held_writes.extend(writes)
         return
-    else:
-        refusal = _why_not_write(state, leader, now)
+    refusal = _why_not_write(state, leader, now)
     if refusal is not None:
-        for write in writes:
-            out.respond(write.ticket, refusal)
+        _refuse_all(writes, refusal, out)
         return
     first = append_as_leader(state, EntryKind.NORMAL, [write.data for write in writes], now, out)
     for position, write in enumerate(writes):
         state.writes.append((first + position, write.ticket))
+
+
+def _can_hold(state: RaftState, held: list[ClientWrite], writes: list[ClientWrite]) -> bool:
+    return len(held) + len(writes) <= state.config.api_channel_size
+
+
+def _refuse_all(writes: list[ClientWrite], refusal: Refusal, out: Outbox) -> None:
+    for write in writes:
+        out.respond(write.ticket, refusal)
 
 
 def on_write_requested(state: RaftState, event: WriteRequested, now: Millis, out: Outbox) -> None:
@@ -126,9 +134,10 @@ def _why_not_write(state: RaftState, leader: LeaderState, now: Millis) -> Refusa
     if not has_quorum_contact(state, leader, now):
         silent = quorum_silence(leader, now)
         return Refusal(RefusalCode.NO_QUORUM, f"no quorum answered node {state.me.node_id} for {silent:.0f} ms")
-    damaged = None if state.damage is None else state.why_out_of_service()
-    # NO_LEADER makes every client try again, and so reach the next leader.
-    return None if damaged is None else Refusal(RefusalCode.NO_LEADER, damaged.detail)
+    if state.damage is not None and (damaged := state.why_out_of_service()) is not None:
+        # NO_LEADER makes every client try again, and so reach the next leader.
+        return Refusal(RefusalCode.NO_LEADER, damaged.detail)
+    return None
 
 
 def append_as_leader(state: RaftState, kind: EntryKind, payloads: Sequence[bytes], now: Millis, out: Outbox) -> int:
@@ -163,9 +172,10 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     own = state.flushed
     if not _has_holders(leader, own, state.committed + 1):
         return
-    agreed = state.committed + 1
-    # If one entry is uncommitted and there is one voter set, `_has_holders` has already counted everything.
-    if agreed < state.log.last.index or len(leader.voter_sets) > 1:
+    if state.committed + 1 == state.log.last.index and len(leader.voter_sets) == 1:
+        # With one uncommitted entry and one voter set, `_has_holders` has already counted everything.
+        agreed = state.committed + 1
+    else:
         durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
         agreed = int(highest_agreed(durable))
     if agreed <= state.committed or agreed < leader.first_index:
@@ -218,6 +228,9 @@ def sync_targets(state: RaftState, leader: LeaderState) -> None:
 def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
     """Send as many requests as `progress` has room for: entries, a probe, or the start of a
     snapshot.
+
+    A target in mode REPLICATE gets requests until every entry is on its way. A target in mode PROBE
+    gets one request, even if there is no entry to send. In the other modes a target has no room.
     """
     if not progress.connected:
         return  # heartbeats continue; an answer or a new connection restarts replication
@@ -230,7 +243,7 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
             ship_snapshot(state, leader, progress, now, out)
             return
         if progress.awaits_answer:
-            return
+            return  # a newly connected target must first report the end of its log (rule 5)
         upto = min(last, progress.next + state.config.max_payload_entries - 1)
         progress.sent(upto, now)
         check = prev.index <= progress.promised  # the target has acknowledged `prev`, so a conflict proves a loss
@@ -338,8 +351,10 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
     if response.last.index > progress.sent_upto and response.last.term == leader.vote.term:
         # The target has an entry of this term that this process never sent (rule 5).
         raise RolledBack(_led_by_another_run(state, progress, response.last))
-    # The first answer in a round measures the round trip. Every heartbeat has `check`.
-    if response.check and response.round > progress.acked_round and response.round in leader.round_sent_at:
+    # The first answer in a round measures the round trip, provided that it can be the answer to the
+    # round's heartbeat. Heartbeats always set `check`, and the answer repeats it.
+    is_first_in_round = response.round > progress.acked_round
+    if response.check and is_first_in_round and response.round in leader.round_sent_at:
         progress.round_trips_ms.append(now - leader.round_sent_at[response.round])
     note_contact(leader, progress, response.round, now)
     if response.accepted:
@@ -466,7 +481,8 @@ def on_peer_connected(state: RaftState, event: PeerConnected, now: Millis, out: 
     if progress.is_only_replaced:
         # The expected incarnation is back, so it is no longer fenced. The probe still checks that
         # it has what it acknowledged.
-        progress.probe(state.next_session(), progress.promised + 1 if progress.promised else progress.next)
+        next_index = progress.promised + 1 if progress.promised else progress.next
+        progress.probe(state.next_session(), next_index)
     progress.awaits_answer = True
     restart(state, leader, progress, now, out)
     _send_heartbeat(state, leader, progress, out)
@@ -500,7 +516,8 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
-    # A target that was already fenced for lost entries must stay fenced if it returns.
+    # A target that was already fenced for lost entries must stay fenced if its expected incarnation
+    # returns. `quarantine` changes `counts` and clears the flag, so the value is computed first.
     is_only_replaced = progress.counts or progress.is_only_replaced
     progress.quarantine(state.next_session())
     progress.is_only_replaced = is_only_replaced
@@ -587,5 +604,5 @@ def has_quorum_contact(state: RaftState, leader: LeaderState, now: Millis) -> bo
             if target is None or _heard_at(target) > since:
                 heard += 1
         if heard < majority(len(voters)):
-            return leader.elected_at > since
+            return leader.elected_at > since  # for a new leader, the election counts as contact
     return True
