@@ -145,9 +145,9 @@ def explore(
 class _Exploration(Generic[S, V]):
     """Checks all crash points of one script.
 
-    Throughout this class, `done` counts the steps of the disk's journal, and `completed` counts the calls
-    of the store that have returned, the opening included. `legal` is the contents that the store may show,
-    and `where` describes the crash point for the message of a failure.
+    A *step* is a change or a sync in the disk's journal. A *call* is a call of the store, and the opening
+    counts as the first. `legal` lists the contents that the store may show, and `where` describes the crash
+    point for the message of a failure.
     """
 
     def __init__(self, subject: Subject[S, V], script: Script[S, V], effort: Effort, starts: Starts[V]) -> None:
@@ -166,50 +166,61 @@ class _Exploration(Generic[S, V]):
     def power_losses(self) -> None:
         """The power fails at every moment."""
         disk = self._recording.start.copy()
-        for done in range(len(self._recording.journal) + 1):
-            if done:
-                disk.repeat(self._recording.journal[done - 1])
-            completed = self._recording.completed(done)
-            legal = self._recording.legal(completed, self._before)
+        for steps_done in range(len(self._recording.journal) + 1):
+            if steps_done:
+                disk.repeat(self._recording.journal[steps_done - 1])
+            calls_returned = self._recording.completed(steps_done)
+            legal = self._recording.legal(calls_returned, self._before)
             for loss in losses(disk):
-                if self._first_visit(loss.key, completed):
-                    where = f"{self._where(done)}: power lost, {loss.what}"
+                if self._first_visit(loss.key, calls_returned):
+                    where = f"{self._where(steps_done)}: power lost, {loss.what}"
                     self._judge_loss(loss, legal, "power lost", where)
 
     def kills(self) -> None:
         """Kill the process at every moment at which the kernel holds data that the disk lacks."""
         disk = self._recording.start.copy()
-        for done, step in enumerate(self._recording.journal, 1):
+        for steps_done, step in enumerate(self._recording.journal, 1):
             disk.repeat(step)
             if not disk.pending:
                 continue
-            legal = self._recording.legal(self._recording.completed(done), self._before)
-            state = disk.copy()
-            where = f"{self._where(done)}: killed"
+            legal = self._recording.legal(self._recording.completed(steps_done), self._before)
+            disk_at_kill = disk.copy()
+            where = f"{self._where(steps_done)}: killed"
             self._count("killed")
             if self._sample("killed, then went on", self._effort.kills_then_calls_every):
-                self._use_until_power_loss(state.copy(), legal, where)
-            self._cut_recoveries(state, legal, where, "killed")
+                self._use_until_power_loss(disk_at_kill.copy(), legal, where)
+            self._cut_recoveries(disk_at_kill, legal, where, "killed")
 
     def failed_calls(self) -> None:
         """Fail each disk call once, to each extent. Then kill the process or cut the power."""
-        call_names: dict[int, str] = {}  # the disk calls that earlier passes have reached, by their numbers
+        names_by_number: dict[int, str] = {}  # the disk calls that the passes for earlier extents have reached
         for extent in Extent:
-            for failing_call in count(1):
-                if failing_call in call_names and not extent.applies_to(call_names[failing_call]):
+            for number in count(1):
+                if number in names_by_number and not extent.applies_to(names_by_number[number]):
                     continue
-                error = _ERRORS[failing_call % 2]
-                files = FailingFiles(self._recording.start.copy(), failing_call, error, extent, _dice("first"))
-                completed = self._run_to_failure(files)
-                if files.failed is None:
-                    break  # the script makes fewer than `failing_call` calls
-                name, path = files.failed
-                call_names[failing_call] = name
-                where = (
-                    f"call {failing_call} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
-                    f"in {self._call_name(completed)}"
-                )
-                self._judge_failure(files.disk, completed, where)
+                name = self._fail_disk_call(number, extent)
+                if name is None:
+                    break
+                names_by_number[number] = name
+
+    def _fail_disk_call(self, number: int, extent: Extent) -> str | None:
+        """Run the script with a failure of this disk call, and check the disk that is left.
+
+        Returns:
+            The name of the disk call, or None if the script makes fewer than `number` disk calls.
+        """
+        error = _ERRORS[number % 2]
+        files = FailingFiles(self._recording.start.copy(), number, error, extent, _dice("first"))
+        calls_returned = self._run_to_failure(files)
+        if files.failed is None:
+            return None
+        name, path = files.failed
+        where = (
+            f"call {number} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
+            f"in {self._call_name(calls_returned)}"
+        )
+        self._judge_failure(files.disk, calls_returned, where)
+        return name
 
     def altered_files(self) -> None:
         """Each byte and each sector of a properly closed store is changed."""
@@ -219,20 +230,20 @@ class _Exploration(Generic[S, V]):
             if content is None or not self._subject.is_checked(path):
                 continue
             for offset in range(0, len(content), self._effort.bytes_every):
-                one_bit = 1 << (offset // 2 % 8)
-                altered = content[offset] ^ (0xFF if offset % 2 else one_bit)
+                altered = content[offset] ^ _bits_to_flip(offset)
                 self._alter(path, offset, bytes([altered]), expected)
             for offset in range(0, len(content), SECTOR_BYTES):
+                sector = content[offset : offset + SECTOR_BYTES]
                 for filling in (b"\0", b"\xa5"):
-                    self._alter(path, offset, filling * len(content[offset : offset + SECTOR_BYTES]), expected)
+                    self._alter(path, offset, filling * len(sector), expected)
 
     def _alter(self, path: str, offset: int, data: bytes, expected: V) -> None:
-        state = self._recording.closed.copy()
-        node = state.find(Path(path))
+        disk = self._recording.closed.copy()
+        node = disk.find(Path(path))
         assert node is not None
-        for tree in (state.visible, state.durable):
+        for tree in (disk.visible, disk.durable):
             tree.apply(Write(node, offset, data))
-        self._judge_altered(state, expected, f"{len(data)} bytes from {offset} of {path} altered")
+        self._judge_altered(disk, expected, f"{len(data)} bytes from {offset} of {path} altered")
 
     # --- running the script -----------------------------------------------------------------------
 
@@ -277,30 +288,33 @@ class _Exploration(Generic[S, V]):
     def _run_to_failure(self, files: FailingFiles) -> int:
         """Run the script until a call of the store raises. Return how many calls had returned."""
         subject = self._subject
-        completed = 0
+        calls_returned = 0
         store: S | None = None
         try:
             store = subject.open(files)
-            completed += 1
+            calls_returned += 1
             for call in self._script.calls:
                 store = call.do(store)
-                completed += 1
+                calls_returned += 1
         except RaftError:
             if store is not None and subject.refuses_after_failure:
-                self._check_it_refuses(store, completed, files)
+                self._check_it_refuses(store, calls_returned, files)
         except Exception as error:
-            raise self._failure(f"{files.failed} failed in {self._call_name(completed)}", None, error) from error
-        return completed
+            raise self._failure(f"{files.failed} failed in {self._call_name(calls_returned)}", None, error) from error
+        return calls_returned
 
-    def _check_it_refuses(self, store: S, completed: int, files: FailingFiles) -> None:
+    def _check_it_refuses(self, store: S, calls_returned: int, files: FailingFiles) -> None:
         """Check that a store in which a call has failed refuses further changes."""
+        content_before_failure = self._recording.stages[calls_returned - 1][-1]
         try:
-            for call in self._subject.go_on(self._recording.stages[completed - 1][-1]):
+            for call in self._subject.go_on(content_before_failure):
                 store = call.do(store)
         except RaftError:
             return
         raise self._failure(
-            f"after {files.failed} failed in {self._call_name(completed)}", None, "the store takes and acknowledges more"
+            f"after {files.failed} failed in {self._call_name(calls_returned)}",
+            None,
+            "the store takes and acknowledges more",
         )
 
     # --- judging ----------------------------------------------------------------------------------
@@ -311,8 +325,8 @@ class _Exploration(Generic[S, V]):
         """
         self._count(kind)
         if self._sample("go on", self._effort.go_on_every):
-            state = loss.disk()
-            self._judge_going_on(self._start(state, legal, where), state, where)
+            disk = loss.disk()
+            self._judge_going_on(self._start(disk, legal, where), disk, where)
         else:
             self._check_after_loss(loss, legal, where)
         if self._sample("recovery cut", self._effort.recoveries_every):
@@ -320,42 +334,42 @@ class _Exploration(Generic[S, V]):
         if self._sample("recovery failed", self._effort.failed_recoveries_every):
             self._fail_recoveries(loss.disk(), legal, where)
 
-    def _judge_going_on(self, store: S, state: SimDisk, where: str) -> None:
+    def _judge_going_on(self, store: S, disk: SimDisk, where: str) -> None:
         """Make further calls on a recovered store, and check that their effects survive a power loss."""
-        recording = self._go_on(store, state, where)
+        recording = self._go_on(store, disk, where)
         expected = [recording.final]
         self._check_after_loss(
-            _lose_unsynced(state), expected, f"{where}; then it went on, and all that was unsynced was lost"
+            _lose_unsynced(disk), expected, f"{where}; then it went on, and all that was unsynced was lost"
         )
         self._count("went on")
 
-    def _use_until_power_loss(self, state: SimDisk, legal: list[V], where: str) -> None:
-        """Use the store after a kill, until a power failure loses what the killed process had not
-        synced.
+    def _use_until_power_loss(self, disk: SimDisk, legal: list[V], where: str) -> None:
+        """Start the store after a kill and make further calls. Let the power fail at each of their steps.
 
         A start may have read data that only the kernel's memory holds. The store must not overwrite
         the only durable copy with that data.
         """
-        state.kill()
-        store = self._start(state, legal, where)
-        recording = self._go_on(store, state, where)
+        disk.kill()
+        store = self._start(disk, legal, where)
+        recording = self._go_on(store, disk, where)
         self._subject.close(store)
-        disk = recording.start
-        for done, step in enumerate(recording.journal, 1):
-            disk.repeat(step)
-            expected = recording.legal(recording.completed(done), recording.stages[0][-1])
-            for loss in losses(disk, lambda _: self._sample("went on, then power lost", self._effort.losses_every)):
+        replica = recording.start
+        content_at_start = recording.stages[0][-1]
+        for steps_done, step in enumerate(recording.journal, 1):
+            replica.repeat(step)
+            expected = recording.legal(recording.completed(steps_done), content_at_start)
+            for loss in losses(replica, lambda _: self._sample("went on, then power lost", self._effort.losses_every)):
                 self._check_after_loss(
-                    loss, expected, f"{where}; then it went on until step {done}, power lost, {loss.what}"
+                    loss, expected, f"{where}; then it went on until step {steps_done}, power lost, {loss.what}"
                 )
                 self._count("killed, then went on")
 
-    def _go_on(self, store: S, state: SimDisk, where: str) -> Recording[V]:
+    def _go_on(self, store: S, disk: SimDisk, where: str) -> Recording[V]:
         """Make some further calls on a started store. Return a recording that begins with its
         present disk.
         """
-        recording: Recording[V] = Recording(state.copy())
-        state.journal = recording.journal
+        recording: Recording[V] = Recording(disk.copy())
+        disk.journal = recording.journal
         found = self._subject.look(store)
         self._record_call(recording, store, [found], where, is_promise=True)
         try:
@@ -364,14 +378,14 @@ class _Exploration(Generic[S, V]):
             raise self._failure(f"{where}; the recovered store cannot go on", None, error) from error
         return recording
 
-    def _judge_failure(self, disk: SimDisk, completed: int, where: str) -> None:
+    def _judge_failure(self, disk: SimDisk, calls_returned: int, where: str) -> None:
         """Check the disk that a failed call has left: after each possible power loss, and after a kill."""
-        legal = self._recording.legal(completed, self._before)
+        legal = self._recording.legal(calls_returned, self._before)
         for loss in losses(disk):
-            if self._first_visit(loss.key, completed):
+            if self._first_visit(loss.key, calls_returned):
                 self._judge_loss(loss, legal, "call failed", f"{where}, then power lost, {loss.what}")
         disk.kill()
-        if not self._first_visit(_key(disk.visible), _key(disk.durable), completed, len(disk.pending)):
+        if not self._first_visit(_key(disk.visible), _key(disk.durable), calls_returned, len(disk.pending)):
             return
         found = self._start_and_close(disk, legal, f"{where}, then killed")
         self._count("call failed")
@@ -379,38 +393,38 @@ class _Exploration(Generic[S, V]):
             _lose_unsynced(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost"
         )
 
-    def _cut_recoveries(self, state: SimDisk, legal: list[V], where: str, kind: str) -> None:
-        """Kill the process on `state`, and let the power fail at each step of the next start.
+    def _cut_recoveries(self, disk: SimDisk, legal: list[V], where: str, kind: str) -> None:
+        """Kill the process on `disk`, and let the power fail at each step of the next start.
 
         The start first runs undisturbed, to record its steps. These steps are then repeated one by one on a
         replica of the disk. A power loss between them may leave any legal content. After the last step, the
         store has shown its content, so only that content is allowed.
         """
-        replica = state.copy()
-        state.kill()
+        replica = disk.copy()
+        disk.kill()
         journal: list[Step] = []
-        state.journal = journal
-        store = self._start(state, legal, where)
+        disk.journal = journal
+        store = self._start(disk, legal, where)
         shown = self._subject.look(store)
-        step_count = len(journal)
+        steps_of_start = journal.copy()  # without the steps of the closing
         self._subject.close(store)
-        for done in range(step_count + 1):
-            is_finished = done == step_count
-            if done == 0 and not is_finished:
-                continue  # a power loss before the first step of the start is checked elsewhere
-            if done > 0:
-                replica.repeat(journal[done - 1])
-            expected = [shown] if is_finished else legal
-            # After the last step, the first two losses are always tried: "nothing lost" and "all lost".
-            required_count = 2 if is_finished else 0
+
+        def check_losses(steps_done: int, expected: list[V], *, required_count: int) -> None:
             for loss in losses(replica, partial(self._sample_cut, kind, required_count)):
-                self._check_after_loss(loss, expected, f"{where}; recovery cut after step {done}, {loss.what}")
+                self._check_after_loss(loss, expected, f"{where}; recovery cut after step {steps_done}, {loss.what}")
                 self._count(kind)
 
-    def _fail_recoveries(self, state: SimDisk, legal: list[V], where: str) -> None:
+        for steps_done, step in enumerate(steps_of_start, 1):
+            replica.repeat(step)
+            if steps_done < len(steps_of_start):
+                check_losses(steps_done, legal, required_count=0)
+        # After the last step, the first two losses are always tried: "nothing lost" and "all lost".
+        check_losses(len(steps_of_start), [shown], required_count=2)
+
+    def _fail_recoveries(self, disk: SimDisk, legal: list[V], where: str) -> None:
         """Let each disk call of a start fail in turn. The next start must show a legal content, and keep it."""
-        for failing_call in count(1):
-            files = FailingFiles(state.copy(), failing_call, _ERRORS[failing_call % 2], Extent.NOT_DONE, _dice("again"))
+        for number in count(1):
+            files = FailingFiles(disk.copy(), number, _ERRORS[number % 2], Extent.NOT_DONE, _dice("again"))
             try:
                 self._subject.close(self._subject.open(files))
             except RaftError:
@@ -420,17 +434,17 @@ class _Exploration(Generic[S, V]):
             if files.failed is None:
                 return
             files.disk.kill()
-            again = f"{where}; {files.failed} failed in the recovery"
-            found = self._start_and_close(files.disk, legal, again)
-            self._check_after_loss(_lose_unsynced(files.disk), [found], f"{again}; started again, then power lost")
+            where_failed = f"{where}; {files.failed} failed in the recovery"
+            found = self._start_and_close(files.disk, legal, where_failed)
+            self._check_after_loss(_lose_unsynced(files.disk), [found], f"{where_failed}; started again, then power lost")
             self._count("recovery failed")
 
-    def _judge_altered(self, state: SimDisk, expected: V, where: str) -> None:
+    def _judge_altered(self, disk: SimDisk, expected: V, where: str) -> None:
         """Check that the store refuses an altered file, or shows the content from before the change."""
         self._count("file altered")
         with ExitStack() as cleanup:
             try:
-                store = self._subject.open(SimFiles(state, dice=_dice("again")))
+                store = self._subject.open(SimFiles(disk, dice=_dice("again")))
                 cleanup.callback(self._subject.close, store)
                 found = self._subject.look(store)
             except StorageError:
@@ -453,15 +467,15 @@ class _Exploration(Generic[S, V]):
         self._subject.close(store)
         self._starts.note(loss, files, found)
 
-    def _start_and_close(self, state: SimDisk, legal: list[V], where: str) -> V:
+    def _start_and_close(self, disk: SimDisk, legal: list[V], where: str) -> V:
         """Start the store, check its content, close it, and return the content."""
-        store, found = self._open(SimFiles(state, dice=_dice("again")), legal, where)
+        store, found = self._open(SimFiles(disk, dice=_dice("again")), legal, where)
         self._subject.close(store)
         return found
 
-    def _start(self, state: SimDisk, legal: list[V], where: str) -> S:
+    def _start(self, disk: SimDisk, legal: list[V], where: str) -> S:
         """Start the store, check its content, and return the open store."""
-        return self._open(SimFiles(state, dice=_dice("again")), legal, where)[0]
+        return self._open(SimFiles(disk, dice=_dice("again")), legal, where)[0]
 
     def _open(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
         """Start the store. Return the store and its content, which must be one of `legal`."""
@@ -502,26 +516,34 @@ class _Exploration(Generic[S, V]):
     def _count(self, kind: str) -> None:
         self.report.points[kind] += 1
 
-    def _where(self, done: int) -> str:
-        return f"step {done} of {len(self._recording.journal)}, in {self._call_name(self._recording.completed(done))}"
+    def _where(self, steps_done: int) -> str:
+        return f"step {steps_done} of {len(self._recording.journal)}, in {self._call_name(self._recording.completed(steps_done))}"
 
-    def _call_name(self, completed: int) -> str:
-        if completed == 0:
+    def _call_name(self, calls_returned: int) -> str:
+        if calls_returned == 0:
             return "the opening"
-        if completed > len(self._script.calls):
+        if calls_returned > len(self._script.calls):
             return "nothing more"
-        return f"call {completed} ({self._script.calls[completed - 1].name})"
+        return f"call {calls_returned} ({self._script.calls[calls_returned - 1].name})"
 
     def _failure(self, where: str, legal: list[V] | None, found: object) -> CrashPointFailure:
         shown = f"{type(found).__name__}: {found}" if isinstance(found, BaseException) else repr(found)
         views = [f"  legal is {view!r}" for view in legal or ()]
         if len(views) > _VIEWS_SHOWN:
-            views[2:-2] = [f"           … {len(views) - 4} more …"]
+            first_views, omitted_views, last_views = views[:2], views[2:-2], views[-2:]
+            views = [*first_views, f"           … {len(omitted_views)} more …", *last_views]
         return CrashPointFailure("\n".join([f"{self._script.name}: {where}", f"  found    {shown}", *views]))
 
 
 def _dice(seed: str) -> random.Random:
     return random.Random(seed)  # noqa: S311 (an exploration must be repeatable)
+
+
+def _bits_to_flip(offset: int) -> int:
+    """Return a mask of all bits for an odd offset. For the even offsets, return each single bit in turn."""
+    if offset % 2:
+        return 0xFF
+    return 1 << (offset // 2 % 8)
 
 
 def _lose_unsynced(disk: SimDisk) -> Loss:

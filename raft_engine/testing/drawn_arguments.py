@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import random
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -10,6 +9,7 @@ from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
+from inspect import Parameter, signature
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, Union, get_args, get_origin, is_typeddict
 from uuid import UUID
@@ -37,6 +37,8 @@ _SAMPLES: Final[dict[Any, Sequence[Any]]] = {
     time: (time(12), time(8, 30)),
     timedelta: (timedelta(days=1), timedelta(seconds=5)),
 }
+_LOWEST_DEPTH: Final = -10
+"""A type that still nests below this depth is taken to be endless, and cannot be drawn."""
 
 
 class CannotDraw(TypeError):
@@ -48,49 +50,52 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
 
     Args:
         examples: The values to draw for fields of these names.
-        depth: The remaining levels of nesting. From 0 on, collections are empty and optional values are
-            None, so that recursive types end. Ten levels later, the type counts as one that cannot be drawn.
+        depth: The remaining levels of nesting. At 0 and below, collections are empty and optional values
+            are None, so that recursive types end.
 
     Raises:
-        CannotDraw: The type is unknown.
+        CannotDraw: The type is unknown, or its nesting does not end.
         Exception: A constructor of the application has refused its arguments.
     """
 
-    def inner(of: Any) -> Any:
-        return draw(of, chance, examples, depth - 1)
+    def draw_part(part_type: Any) -> Any:
+        return draw(part_type, chance, examples, depth - 1)
 
-    def draw_field(name: str, of: Any) -> Any:
-        return chance.choice(examples[name]) if name in examples else inner(of)
+    def draw_field(name: str, part_type: Any) -> Any:
+        return chance.choice(examples[name]) if name in examples else draw_part(part_type)
 
     annotation = bare(annotation)
     cls: Any = get_origin(annotation) or annotation
-    arguments = get_args(annotation)
+    type_arguments = get_args(annotation)
     count = chance.randrange(4) if depth > 0 else 0
     if cls in _SAMPLES:
         return chance.choice(_SAMPLES[cls])
     if cls is Literal:
-        return chance.choice(arguments)
+        return chance.choice(type_arguments)
     if cls in (Union, UnionType):
-        return None if depth <= 0 and NoneType in arguments else inner(chance.choice(arguments))
-    if not isinstance(cls, type) or depth < -10:
+        if depth <= 0 and NoneType in type_arguments:
+            return None
+        return draw_part(chance.choice(type_arguments))
+    if not isinstance(cls, type) or depth < _LOWEST_DEPTH:
         raise CannotDraw
     if issubclass(cls, Enum):
         return chance.choice([*cls])
     if cls in MAPPINGS or cls in SEQUENCES or is_abstract_collection(cls):
-        return _collection(cls, arguments, count, inner)
+        return _collection(cls, type_arguments, count, draw_part)
     return _instance(cls, chance, draw_field)
 
 
-def _collection(cls: Any, arguments: tuple[Any, ...], count: int, draw_part: Callable[[Any], Any]) -> Any:
+def _collection(cls: Any, type_arguments: tuple[Any, ...], count: int, draw_part: Callable[[Any], Any]) -> Any:
     """Return a collection of `count` drawn items, or a tuple of the length that its annotation gives."""
-    key_or_item_type = arguments[0] if arguments else str
+    key_or_item_type = type_arguments[0] if type_arguments else str
     if issubclass(cls, Mapping):
-        default_value_type = int if arguments else Any  # `Counter[str]` names only its keys
-        value_type = arguments[1] if len(arguments) > 1 else default_value_type
+        default_value_type = int if type_arguments else Any  # `Counter[str]` names only its keys
+        value_type = type_arguments[1] if len(type_arguments) > 1 else default_value_type
         pairs = {draw_part(key_or_item_type): draw_part(value_type) for _ in range(count)}
         return defaultdict(None, pairs) if cls is defaultdict else pairs
-    if cls is tuple and arguments and ... not in arguments:
-        return tuple(map(draw_part, arguments))
+    is_fixed_tuple = cls is tuple and bool(type_arguments) and ... not in type_arguments
+    if is_fixed_tuple:
+        return tuple(map(draw_part, type_arguments))
     items = [draw_part(key_or_item_type) for _ in range(count)]
     return cls(items) if cls in SEQUENCES else items
 
@@ -111,17 +116,17 @@ def _instance(cls: Any, chance: random.Random, draw_field: Callable[[str, Any], 
 def _constructor_arguments(cls: Any, chance: random.Random, draw_field: Callable[[str, Any], Any]) -> dict[str, Any]:
     """Draw the keyword arguments for a call of `cls`. An argument with a default is passed half the time."""
     try:
-        parameters = inspect.signature(cls).parameters.values()
+        parameters = signature(cls).parameters.values()
     except ValueError:
         raise CannotDraw from None
     hints = hints_of(cls.__init__) | hints_of(cls)
-    wanted = [one for one in parameters if one.default is one.empty or chance.random() < 0.5]
-    is_variadic = any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in wanted)
+    passed = [parameter for parameter in parameters if parameter.default is Parameter.empty or chance.random() < 0.5]
+    is_variadic = any(parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD) for parameter in passed)
     if is_variadic and not hints:  # nothing says what `*args` or `**kwargs` must hold
         raise CannotDraw
-    named = [one for one in wanted if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY)]
-    fields = {}
-    for one in named:
-        declared = Any if one.annotation is one.empty else one.annotation
-        fields[one.name] = draw_field(one.name, hints.get(one.name, declared))
-    return fields
+    arguments = {}
+    for parameter in passed:
+        if parameter.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
+            declared = Any if parameter.annotation is Parameter.empty else parameter.annotation
+            arguments[parameter.name] = draw_field(parameter.name, hints.get(parameter.name, declared))
+    return arguments

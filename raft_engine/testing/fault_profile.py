@@ -34,6 +34,7 @@ import random
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import msgspec
 
@@ -50,6 +51,14 @@ class FaultProfile:
     spares: int
     faults: Faults
     config: Config
+
+
+class _Timers(NamedTuple):
+    """The settings that time elections and heartbeats."""
+
+    election_min_ms: int
+    election_max_ms: int
+    heartbeat_ms: int
 
 
 _KINDS: dict[str, Sequence[float]] = {
@@ -103,10 +112,10 @@ _TARGETED = [
     "triggers_per_s",
 ]
 """The kinds of which a seed in the mode "focus" has exactly one."""
-_TIMEOUTS = [(150, 300, 50), (150, 200, 50), (1000, 2000, 100)]
-"""The shortest and longest election timeout, and the heartbeat interval. The last set is etcd's
-default, whose longest timeout is twice the shortest.
-"""
+_FAST_TIMERS = _Timers(150, 300, 50)
+_ETCD_TIMERS = _Timers(1000, 2000, 100)
+"""etcd's defaults, in which the longest election timeout is twice the shortest."""
+_TIMERS = [_FAST_TIMERS, _Timers(150, 200, 50), _ETCD_TIMERS]
 
 
 def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
@@ -117,19 +126,33 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     the two highest rates of a kind. The mode "mixed" has nothing to do with `--profile mixed`.
     """
     chance = _stream("weather", seed)
-    choose = chance.choice
-    mode = choose(["storm", "storm", "mixed", "focus", "focus"])
+    # All of these draws share one stream, so another order would give every seed another profile.
+    mode = chance.choice(["storm", "storm", "mixed", "focus", "focus"])
+    kinds = _draw_kinds(chance, mode)
+    timers = chance.choice(_TIMERS)
+    faults = _draw_faults(seed, chance, mode, kinds)
+    config = _draw_config(seed, chance, timers)
+    size = _draw_size(seed, chance, nodes)
+    spares = 2 if "changes_per_s" in kinds else 0
+    return FaultProfile(size, spares, faults, config)
+
+
+def _draw_kinds(chance: random.Random, mode: str) -> list[str]:
+    """Return the kinds of faults that occur in a run."""
     omits_membership_faults = chance.random() < 0.5
-    kinds = sorted(_KINDS.keys() - _MEMBERSHIP if omits_membership_faults else _KINDS.keys())
+    candidates = sorted(_KINDS.keys() - _MEMBERSHIP if omits_membership_faults else _KINDS.keys())
     if mode == "storm":
-        happening = [kind for kind in kinds if chance.random() < 0.7]
-    elif mode == "mixed":
-        happening = chance.sample(kinds, 4)
-    else:
-        happening = [choose(_TARGETED)]
-    shortest, longest, heartbeat = choose(_TIMEOUTS)
-    rates = {kind: choose(_KINDS[kind] if mode == "storm" else _KINDS[kind][-2:]) for kind in happening}
-    faults = replace(
+        return [kind for kind in candidates if chance.random() < 0.7]
+    if mode == "mixed":
+        return chance.sample(candidates, 4)
+    return [chance.choice(_TARGETED)]
+
+
+def _draw_faults(seed: int, chance: random.Random, mode: str, kinds: Sequence[str]) -> Faults:
+    """Return a rate for each of `kinds`, together with the delays and the load of the clients."""
+    choose = chance.choice
+    rates = {kind: choose(_KINDS[kind] if mode == "storm" else _KINDS[kind][-2:]) for kind in kinds}
+    return replace(
         CALM,
         **rates,
         delay_ms_max=3.0 if mode == "focus" else choose([3.0, 20.0, 60.0]),
@@ -139,11 +162,16 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
         resets_per_s=0.0 if mode == "focus" else _stream("resets", seed).choice(_RESETS),
         starvations_per_s=_stream("starvations", seed).choice([0.0, 0.0, 0.0, 1.0]),
     )
+
+
+def _draw_config(seed: int, chance: random.Random, timers: _Timers) -> Config:
+    """Return the settings of the nodes."""
+    choose = chance.choice
     snapshot_after_bytes, kept_bytes = _log_bounds_of(seed)
-    config = Config(
-        election_timeout_min_ms=shortest,
-        election_timeout_max_ms=longest,
-        heartbeat_interval_ms=heartbeat,
+    return Config(
+        election_timeout_min_ms=timers.election_min_ms,
+        election_timeout_max_ms=timers.election_max_ms,
+        heartbeat_interval_ms=timers.heartbeat_ms,
         enable_pre_vote=choose([True, True, False]),
         max_payload_entries=choose([1, 3, 7, 300]),
         max_inflight_requests=choose([1, 4, 64]),
@@ -155,11 +183,13 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
         # Simulated clients are slow, so only a long linger combines many requests.
         replication_linger_ms=_stream("linger", seed).choice([0, 5, 40]),
     )
-    spares = 2 if "changes_per_s" in happening else 0
-    size = nodes or choose([3, 3, 3, 4, 5])
+
+
+def _draw_size(seed: int, chance: random.Random, nodes: int | None) -> int:
+    """Return the size of the cluster. Only one seed in ten has 6 or 7 nodes, because large clusters run slowly."""
     if nodes is None and seed % 10 == 2:
-        size = 6 + seed // 10 % 2  # only one seed in ten has 6 or 7 nodes, because large clusters run slowly
-    return FaultProfile(size, spares, faults, config)
+        return 6 + (seed // 10) % 2
+    return nodes or chance.choice([3, 3, 3, 4, 5])
 
 
 def _stream(name: str, seed: int) -> random.Random:
@@ -183,9 +213,12 @@ def rejoin_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """
     profile = profile_of(seed, nodes)
     chance = _stream("rejoin weather", seed)
-    rates = {kind: chance.choice(_KINDS[kind][:2]) if chance.random() < 0.5 else 0.0 for kind in sorted(_KINDS)}
-    # No node is wiped during a membership change, so changes are rare.
-    rates |= {"rejoins_per_s": 1.0, "losses_per_s": 0.7, "rollbacks_per_s": 2.0, "changes_per_s": rates["changes_per_s"] / 3}
+    rates: dict[str, float] = {}
+    for kind, choices in sorted(_KINDS.items()):
+        lowest_rates = choices[:2]
+        rates[kind] = chance.choice(lowest_rates) if chance.random() < 0.5 else 0.0
+    rates |= {"rejoins_per_s": 1.0, "losses_per_s": 0.7, "rollbacks_per_s": 2.0}
+    rates["changes_per_s"] /= 3  # rare, because no node is wiped during a membership change
     spares = 2 if rates["changes_per_s"] > 0 else 0
     return replace(profile, spares=spares, faults=replace(profile.faults, **rates))
 
@@ -193,10 +226,25 @@ def rejoin_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
 def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return a fault profile in which directories are copied and restored, and machines are cloned,
     moved and suspended.
-    Other faults are rare and the cluster is fast, because a copy is harmless unless something was
-    written since.
+
+    A copy is harmless unless something was written after it was made. So the cluster is fast and
+    other faults are rare, which lets many writes succeed.
     """
     profile = profile_of(seed, nodes)
+    rates = _copies_rates_of(seed)
+    rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(profile.faults.delay_ms_max, 20.0)}
+    config = msgspec.structs.replace(
+        profile.config,
+        election_timeout_min_ms=_FAST_TIMERS.election_min_ms,
+        election_timeout_max_ms=_FAST_TIMERS.election_max_ms,
+        heartbeat_interval_ms=_FAST_TIMERS.heartbeat_ms,
+    )
+    spares = 2 if rates["changes_per_s"] > 0 else 0
+    return FaultProfile(profile.nodes, spares, replace(profile.faults, **rates), config)
+
+
+def _copies_rates_of(seed: int) -> dict[str, float]:
+    """Return rates for most of the faults in `_COPY_KINDS`, and the lowest rates for a few ordinary faults."""
     chance = _stream("copies weather", seed)
     rates = {kind: _KINDS[kind][0] if chance.random() < 0.25 else 0.0 for kind in sorted(_KINDS)}
     for kind, choices in sorted(_COPY_KINDS.items()):
@@ -204,13 +252,7 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     rates["rejoins_per_s"] = 0.5 if rates["undone_wipes_per_s"] else 0.0
     rates["changes_per_s"] /= 3
     rates["resumes_per_s"] = _stream("resumes", seed).choice([0.0, 0.5])
-    rates |= {"writes_per_s": 30.0, "fsync_ms_max": 8.0, "delay_ms_max": min(profile.faults.delay_ms_max, 20.0)}
-    shortest, longest, heartbeat = _TIMEOUTS[0]
-    config = msgspec.structs.replace(
-        profile.config, election_timeout_min_ms=shortest, election_timeout_max_ms=longest, heartbeat_interval_ms=heartbeat
-    )
-    spares = 2 if rates["changes_per_s"] > 0 else 0
-    return FaultProfile(profile.nodes, spares, replace(profile.faults, **rates), config)
+    return rates
 
 
 def points_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
@@ -260,7 +302,7 @@ def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, stalls, slowness,
     copies or checkpoints, which are rare or absent otherwise.
     """
-    special = {
+    by_last_digit = {
         0: rejoin_profile_of,
         3: stalls_profile_of,
         5: copies_profile_of,
@@ -268,7 +310,7 @@ def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
         8: points_profile_of,
         9: slow_profile_of,
     }
-    return special.get(seed % 10, profile_of)(seed, nodes)
+    return by_last_digit.get(seed % 10, profile_of)(seed, nodes)
 
 
 FAULT_PROFILES = {

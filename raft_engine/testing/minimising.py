@@ -7,8 +7,10 @@ it fails in the same way (delta debugging). Then the run is shortened again.
 Each trial is a complete run, so the result is known to fail. The time is limited, and the report
 says how many schedules were tried.
 
-Source: Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input" (2002);
-`sim/faults` keeps serials stable.
+A fault is identified by its *serial*, a number that stays the same when other faults are left out
+(see `sim/faults`).
+
+Source: Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input" (2002).
 """
 
 from __future__ import annotations
@@ -16,7 +18,6 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Container, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -93,20 +94,22 @@ def minimise(
     """
     began = clock()
     search = _Search(run, schedule, failure, began + budget_s, clock)
-    is_minimal = False
-    with suppress(TimeoutError):
-        before = None
-        while search.best != before:
-            before = search.best
-            search.shorten()
-            search.leave_out()
+    try:
+        search.reduce()
+    except TimeoutError:
+        is_minimal = False
+    else:
         is_minimal = True
     return Minimised(search.best, search.failure, search.trials, is_minimal, clock() - began)
 
 
 @dataclass(eq=False, repr=False)
 class _Search:
-    """Keeps the best schedule so far."""
+    """Keeps the best schedule so far, and its failure.
+
+    Every trial that breaks the same guarantee replaces `best` and `failure`. So `failure.serials`
+    always lists the faults that remain.
+    """
 
     run: Runner
     best: Schedule
@@ -115,50 +118,77 @@ class _Search:
     clock: Callable[[], float]
     trials: int = 0
 
+    def reduce(self) -> None:
+        """Shorten the run and leave out faults in turn, until neither changes the schedule.
+
+        Raises:
+            TimeoutError: Time is up.
+        """
+        previous_best = None
+        while self.best != previous_best:
+            previous_best = self.best
+            self.shorten()
+            self.leave_out()
+
     def shorten(self) -> None:
         """Shorten the run to the moment of its failure. If only the end of the run shows the
         failure, search for the earliest end that shows it.
         """
-        if self.failure.phase == FAULTS:
+        if self._fails_during_faults():
             self._cut_at_failure()
             return
         if self.failure.phase == ANSWERS and self.best.heal:
-            self._try(replace(self.best, heal=False))
-        passing_s = 0.0  # the longest run that is known not to show the failure
-        while self.failure.phase != FAULTS and self.best.seconds - passing_s > SHORTEST_CUT_S:
-            middle = round((passing_s + self.best.seconds) / 2, 3)
-            if not self._try(replace(self.best, seconds=middle)):
-                passing_s = middle
+            self._try(replace(self.best, heal=False))  # the answers may be wrong even without the healing
+        self._bisect_duration()
+
+    def _fails_during_faults(self) -> bool:
+        """Return whether the best run fails while faults occur, before the healing and the final checks."""
+        return self.failure.phase == FAULTS
 
     def _cut_at_failure(self) -> None:
-        if self.failure.phase == FAULTS:
-            seconds = math.ceil(self.failure.at_ms) / 1000
-            self.best = replace(self.best, seconds=min(seconds, self.best.seconds), heal=False)
+        seconds = math.ceil(self.failure.at_ms) / 1000
+        self.best = replace(self.best, seconds=min(seconds, self.best.seconds), heal=False)
+
+    def _bisect_duration(self) -> None:
+        """Search for the shortest run that fails. Stop if one fails during the faults, because `_try`
+        has then cut it at the exact moment.
+        """
+        passing_s = 0.0  # the longest run that is known not to show the failure
+        while not self._fails_during_faults() and self.best.seconds - passing_s > SHORTEST_CUT_S:
+            middle_s = round((passing_s + self.best.seconds) / 2, 3)
+            still_fails = self._try(replace(self.best, seconds=middle_s))
+            if not still_fails:
+                passing_s = middle_s
 
     def leave_out(self) -> None:
-        """Leave out as many faults as possible: all, then whole kinds, then ever smaller parts of the rest.
-
-        A trial that still fails replaces `best` and `failure`, so `failure.serials` shrinks meanwhile.
-        """
-        if not self.failure.serials or self._try_only(()):
+        """Leave out as many faults as possible: all, then whole kinds, then ever smaller parts of the rest."""
+        if not self.failure.serials:
+            return
+        fails_without_faults = self._try_only(())
+        if fails_without_faults:
             return
         for group in _groups(self.failure.serials):
             self._try_only([serial for serial in self.failure.serials if serial not in group])
-        parts = 2
-        while kept := self.failure.serials:
-            if any(self._try_only(rest) for rest in _without_each_part(kept, parts)):
-                parts = max(parts - 1, 2)
-            elif parts >= len(kept):
-                return
+        self._leave_out_parts()
+
+    def _leave_out_parts(self) -> None:
+        """Split the faults into parts and leave one out. If every part is needed, split them more finely."""
+        part_count = 2
+        while remaining := self.failure.serials:
+            has_dropped_part = any(self._try_only(rest) for rest in _without_each_part(remaining, part_count))
+            if has_dropped_part:
+                part_count = max(part_count - 1, 2)
+            elif part_count < len(remaining):
+                part_count = min(2 * part_count, len(remaining))
             else:
-                parts = min(2 * parts, len(kept))
+                return  # every single fault is needed
 
     def _try_only(self, serials: Sequence[int]) -> bool:
         """Try the best schedule with no other faults than `serials`."""
         return self._try(replace(self.best, without=AllBut(frozenset(serials))))
 
     def _try(self, schedule: Schedule) -> bool:
-        """Run a schedule. Keep it if it breaks the same guarantee.
+        """Run a schedule. If it breaks the same guarantee, keep it and return True.
 
         Raises:
             TimeoutError: Time is up.
@@ -171,7 +201,8 @@ class _Search:
             return False
         self.best = schedule
         self.failure = failure
-        self._cut_at_failure()
+        if self._fails_during_faults():
+            self._cut_at_failure()
         return True
 
 
@@ -179,7 +210,8 @@ def _groups(serials: Sequence[int]) -> list[set[int]]:
     """Return the serials by kind, the largest group first. All message faults are one kind."""
     groups: dict[int, set[int]] = {}
     for serial in serials:
-        groups.setdefault(0 if is_of_a_link(serial) else serial // SERIALS_EACH, set()).add(serial)
+        kind = 0 if is_of_a_link(serial) else serial // SERIALS_EACH
+        groups.setdefault(kind, set()).add(serial)
     return sorted(groups.values(), key=lambda group: (-len(group), min(group)))
 
 

@@ -11,7 +11,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from raft_engine.errors import Damaged, Rejected
-from raft_engine.recipes.calls import Command, Failure, NotYetSupported, UnknownCall
+from raft_engine.recipes.calls import Command, Failure, Method, NotYetSupported, UnknownCall
 from raft_engine.recipes.codec import Request
 from raft_engine.recipes.replaying import MissingAttribute
 from raft_engine.recipes.replicated import Replicated
@@ -111,10 +111,12 @@ def check_replicated(
 def _check_in_two_processes(make: Make, tests: list[_Run]) -> None:
     """Replay the commands of `tests` in two processes with different hash seeds, and compare each step."""
     replay = functools.partial(_replay, make, [test.commands for test in tests])
-    for one, other in with_two_hash_seeds(replay):
-        for name in [*one.digests, *other.digests]:
-            if one.digests.get(name) != other.digests.get(name):
-                raise tests[0].failed(f"{name} differs between two processes; sort your sets, and avoid hash()", one.history)
+    for first_step, second_step in with_two_hash_seeds(replay):
+        for name in [*first_step.digests, *second_step.digests]:
+            if first_step.digests.get(name) != second_step.digests.get(name):
+                raise tests[0].failed(
+                    f"{name} differs between two processes; sort your sets, and avoid hash()", first_step.history
+                )
 
 
 def _replay(make: Make, runs: list[list[_RecordedCommand]]) -> list[_Step]:
@@ -172,11 +174,7 @@ def check_upgrade(
         test.roll_out(old, "is rolled back", clients, calls)
         clients.append(new())
         test.roll_out(new, "is upgraded again", clients, calls)
-        with contextlib.suppress(Damaged):  # the old version may refuse what new clients have written
-            test.cluster.restart(3, old, test.cluster.snapshot(3))
-            test.history.append("node 3 is rolled back after clients of the new version have called")
-            test.work(clients, calls)
-            test.restart(3, new, "node 3 is upgraded again")
+        test.roll_back_one_node(old, new, clients, calls)
         test.compare(1, 2, 3)
 
 
@@ -189,7 +187,9 @@ class _Run:
         self.history: list[str] = []
         """The calls and restarts so far, in words."""
         self.commands: list[_RecordedCommand] = []
-        self._examples = self._new_examples = examples or {}
+        self._examples = examples or {}
+        self._new_examples = self._examples
+        """The examples for clients of the new version; see `upgrade_examples`."""
 
     def roll_out(self, make: Make, what: str, clients: list[Replicated], calls: int) -> None:
         """Restart nodes 1, 2 and 3 with the version `make`, with calls after each restart. Then compare them."""
@@ -197,6 +197,17 @@ class _Run:
             self.restart(node, make, f"node {node} {what}", replays=node == 1)
             self.work(clients, calls)
         self.compare(1, 2, 3)
+
+    def roll_back_one_node(self, old: Make, new: Make, clients: list[Replicated], calls: int) -> None:
+        """Run node 3 with the version `old` for some calls, and upgrade it again.
+
+        The old version may refuse, with `Damaged`, what clients of the new one have written. That is no failure.
+        """
+        with contextlib.suppress(Damaged):
+            self.cluster.restart(3, old, self.cluster.snapshot(3))
+            self.history.append("node 3 is rolled back after clients of the new version have called")
+            self.work(clients, calls)
+            self.restart(3, new, "node 3 is upgraded again")
 
     def upgrade_examples(self, old: Replicated) -> None:
         """Convert the examples to the types of the new version, for clients of that version.
@@ -209,11 +220,14 @@ class _Run:
         def upgraded(value: object) -> object:
             writer = Writer(old.raft_state.names, Purpose.SNAPSHOT)
             reader = Reader(state.names, renamed=state.renamed)
-            with contextlib.suppress(TypeError, ValueError, OverflowError):
+            try:
                 writer.write(value)
-                read = next(reader.read(writer.finish()))
-                return value if reader.foreign else read
-            return value
+                converted = next(reader.read(writer.finish()))
+            except (TypeError, ValueError, OverflowError):
+                return value
+            if reader.foreign:  # the new version has no class for some part of the value
+                return value
+            return converted
 
         self._new_examples = {name: [*map(upgraded, values)] for name, values in self._examples.items()}
 
@@ -221,7 +235,8 @@ class _Run:
         """Make random calls from any of `clients`. The first has the old version, and a second has the new one."""
         for _ in range(calls):
             client = self.chance.choice(clients)
-            self.call(client, self.chance.choice([*self.cluster.nodes]), is_new_client=client is not clients[0])
+            node = self.chance.choice([*self.cluster.nodes])
+            self.call(client, node, is_new_client=client is not clients[0])
 
     def call(self, client: Replicated, node: int, *, is_new_client: bool = False) -> None:
         """Send one random command or query of `client` to `node`, and compare the nodes' results of a command."""
@@ -233,17 +248,23 @@ class _Run:
         self.history.append(text if is_command else f"{text}, on one node")
         self.cluster.clock.advance(1)
         try:
-            if not is_command:
-                self.cluster.nodes[node].raft_outcome(request.data, self.cluster.nodes)
-                return
-            results = self.cluster.call(node, request.data)
+            results = self._send(request, node)
         except (NotYetSupported, Rejected, UnknownCall) as error:
+            # Only a client of the new version may be told to wait, and only until all nodes are upgraded.
             if is_new_client and isinstance(error, NotYetSupported) and self._runs_another_version(client):
-                self.history.pop()  # this refusal is correct, and has changed nothing
+                self.history.pop()  # the call has changed nothing
                 return
             raise self.failed(f"the call is refused: {error}") from error
-        self.commands.append(_RecordedCommand(text, request.data))
-        self._compare_results(request, node, results)
+        if is_command:
+            self.commands.append(_RecordedCommand(text, request.data))
+            self._compare_results(request, node, results)
+
+    def _send(self, request: Request, node: int) -> Mapping[int, object]:
+        """Return each node's result of a command. A query runs only on `node`, and gives no results to compare."""
+        if isinstance(request.method, Command):
+            return self.cluster.call(node, request.data)
+        self.cluster.nodes[node].raft_outcome(request.data, self.cluster.nodes)
+        return {}
 
     def _runs_another_version(self, client: Replicated) -> bool:
         """Return whether some node has another version of the class than `client`."""
@@ -251,41 +272,50 @@ class _Run:
 
     def _compare_results(self, request: Request, node: int, results: Mapping[int, object]) -> None:
         """Check that all members with the same version of the class as `node` had the same result."""
-        own = self.cluster.nodes[node].raft_program()
-        same = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == own]
-        for other in same:
+        program = self.cluster.nodes[node].raft_program()
+        nodes_with_program = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == program]
+        for other in nodes_with_program:
             if _comparable(results[other]) != _comparable(results[node]):
-                one = _shown(request, results[node])
-                two = _shown(request, results[other])
-                raise self.failed(f"the results differ between the nodes: {one!r:.200} and {two!r:.200}")
+                node_result = _shown(request, results[node])
+                other_result = _shown(request, results[other])
+                raise self.failed(f"the results differ between the nodes: {node_result!r:.200} and {other_result!r:.200}")
 
     def _draw_call(self, client: Replicated, examples: Mapping[str, Sequence[Any]]) -> tuple[Request, str] | None:
         """Draw a call, and return its request and its text. Return None if the class has no methods,
         or if the caller's own code refuses the arguments.
         """
-        methods = [*client.raft_state.commands.values(), *client.raft_state.queries.values()]
-        own = [method for method in methods if not method.is_built_in]
-        methods = sorted(own or methods, key=lambda method: method.name)
+        methods = _methods_to_call(client)
         if not methods:
             return None
         method = self.chance.choice(methods)
-        wanted = [name for name in sorted(method.parameters) if name in method.required or self.chance.random() < 0.5]
-        arguments = {}
-        types = method.types
-        for name in wanted:
-            try:
-                given = examples.get(name)
-                arguments[name] = self.chance.choice(given) if given else draw(types.get(name, Any), self.chance, examples)
-            except CannotDraw:
-                raise TypeError(f"cannot draw {name} of {method.name}; pass examples={{{name!r}: [...]}}") from None
-            except Exception:  # noqa: BLE001 (a validator of the application may raise anything)
-                return None
+        arguments = self._draw_arguments(method, examples)
+        if arguments is None:
+            return None
         try:
             request = Request(client.raft_codec, method, arguments)
         except Rejected:
             return None
         written = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
         return request, f"{method.name}({written})"
+
+    def _draw_arguments(self, method: Method[..., Any], examples: Mapping[str, Sequence[Any]]) -> dict[str, Any] | None:
+        """Draw the required arguments of a method, and each optional one half the time. Return None if a
+        constructor of the application refuses its values.
+        """
+        names = [name for name in sorted(method.parameters) if name in method.required or self.chance.random() < 0.5]
+        arguments = {}
+        types = method.types
+        for name in names:
+            try:
+                if choices := examples.get(name):
+                    arguments[name] = self.chance.choice(choices)
+                else:
+                    arguments[name] = draw(types.get(name, Any), self.chance, examples)
+            except CannotDraw:
+                raise TypeError(f"cannot draw {name} of {method.name}; pass examples={{{name!r}: [...]}}") from None
+            except Exception:  # noqa: BLE001 (a validator of the application may raise anything)
+                return None
+        return arguments
 
     def restart(self, node: int, make: Make, what: str, *, replays: bool = False) -> None:
         """Restart a node with the class `make`, from a fresh snapshot or, with `replays`, from the log alone."""
@@ -298,7 +328,8 @@ class _Run:
                 self.cluster.restart(node, make, snapshot)
             except MissingAttribute:  # this version cannot replay the log, so its deploy needs a snapshot
                 self.cluster.restart(node, make, self.cluster.snapshot(node))
-        _reorder_sets(self.cluster.nodes[node].raft_state.values().values())
+        attributes = self.cluster.nodes[node].raft_state.values()
+        _reorder_sets(attributes.values())
 
     @contextlib.contextmanager
     def _failing(self, what: str) -> Iterator[None]:
@@ -310,19 +341,26 @@ class _Run:
 
     def compare(self, first: int, *others: int) -> None:
         """Compare nodes that run the same version."""
-        one = self.cluster.nodes[first].raft_state.values()
+        first_values = self.cluster.nodes[first].raft_state.values()
         for node in others:
-            other = self.cluster.nodes[node].raft_state.values()
-            for name in sorted(one.keys() | other.keys()):
-                if _comparable(one.get(name)) != _comparable(other.get(name)):
+            other_values = self.cluster.nodes[node].raft_state.values()
+            for name in sorted(first_values.keys() | other_values.keys()):
+                if _comparable(first_values.get(name)) != _comparable(other_values.get(name)):
                     raise self.failed(
-                        f"{name} differs between the nodes: {one.get(name)!r:.200} and {other.get(name)!r:.200}"
+                        f"{name} differs between the nodes: {first_values.get(name)!r:.200} and {other_values.get(name)!r:.200}"
                     )
 
     def failed(self, problem: str, history: Sequence[str] = ()) -> AssertionError:
         """Return the error to raise, with the last steps of `history` (by default, of this run)."""
         steps = "".join(f"\n  {step}" for step in (history or self.history)[-SHOWN_CALLS:])
         return AssertionError(f"{self.cluster.nodes[1].raft_state.owner}: {problem}\nthe last steps:{steps}")
+
+
+def _methods_to_call(client: Replicated) -> list[Method[..., Any]]:
+    """Return the commands and queries of a class, sorted by name. Built-in ones count only if it has no others."""
+    methods: list[Method[..., Any]] = [*client.raft_state.commands.values(), *client.raft_state.queries.values()]
+    application_methods = [method for method in methods if not method.is_built_in]
+    return sorted(application_methods or methods, key=lambda method: method.name)
 
 
 def _shown(request: Request, outcome: object) -> object:
@@ -341,11 +379,16 @@ def _reorder_sets(values: Any) -> None:
             continue
         seen.add(id(value))
         todo += gc.get_referents(value)
-        if type(value) is set:  # the order depends on the size of the set's hash table
-            padding = [object() for _ in range(4 * len(value) + 64)]
-            value.update(padding)
-            for item in padding:
-                value.discard(item)
+        if type(value) is set:
+            _enlarge_hash_table(value)
+
+
+def _enlarge_hash_table(items: set[object]) -> None:
+    """Add and remove many items. The set keeps its larger hash table, whose size decides the order."""
+    padding = [object() for _ in range(4 * len(items) + 64)]
+    items.update(padding)
+    for item in padding:
+        items.discard(item)
 
 
 def _comparable(value: object) -> object:

@@ -26,9 +26,9 @@ import difflib
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import takewhile
 from pathlib import Path
 
+from raft_engine.testing.scenarios.cluster import Cluster
 from raft_engine.testing.scenarios.commands import ScenarioError, new_cluster, perform, usages
 
 LINE = "----"
@@ -58,31 +58,43 @@ def parse(text: str) -> list[Step]:
     """
     steps: list[Step] = []
     lines = text.splitlines()
-    position = 0
-
-    def take_while(holds: Callable[[str], object]) -> tuple[str, ...]:
-        """Consume the next lines for which `holds` is true, and return them."""
-        nonlocal position
-        taken = tuple(takewhile(holds, lines[position:]))
-        position += len(taken)
-        return taken
-
-    while position < len(lines):
-        begin = position
-        if prose := take_while(_is_prose):
-            steps.append(Step(prose=prose))
-            continue
-        typed = take_while(lambda line: line.strip() and line != LINE)
-        if position == len(lines) or lines[position] != LINE:
-            raise ScenarioError(f"line {begin + 1}: {lines[begin]!r} is not followed by {LINE}")
-        commands = tuple((at, line) for at, line in enumerate(typed, begin + 1) if not line.startswith("#"))
-        _separator, *output = take_while(lambda line: line.strip())
-        steps.append(Step(commands=commands, happened=tuple(output)))
+    start = 0
+    while start < len(lines):
+        if _is_prose(lines[start]):
+            end = _end_of_block(lines, start, _is_prose)
+            steps.append(Step(prose=tuple(lines[start:end])))
+        else:
+            separator = _find_separator(lines, start)
+            end = _end_of_block(lines, separator, _has_text)
+            numbered_lines = enumerate(lines[start:separator], start + 1)
+            commands = tuple((number, line) for number, line in numbered_lines if not line.startswith("#"))
+            steps.append(Step(commands=commands, happened=tuple(lines[separator + 1 : end])))
+        start = end
     return steps
 
 
+def _find_separator(lines: Sequence[str], start: int) -> int:
+    """Return the index of the `----` that follows the commands at `start`."""
+    end = _end_of_block(lines, start, lambda line: _has_text(line) and line != LINE)
+    if end == len(lines) or lines[end] != LINE:
+        raise ScenarioError(f"line {start + 1}: {lines[start]!r} is not followed by {LINE}")
+    return end
+
+
+def _end_of_block(lines: Sequence[str], start: int, belongs: Callable[[str], bool]) -> int:
+    """Return the index of the first line from `start` on that does not belong, or the number of lines."""
+    end = start
+    while end < len(lines) and belongs(lines[end]):
+        end += 1
+    return end
+
+
+def _has_text(line: str) -> bool:
+    return bool(line.strip())
+
+
 def _is_prose(line: str) -> bool:
-    return not line.strip() or line.startswith("#")
+    return not _has_text(line) or line.startswith("#")
 
 
 def replay(text: str) -> str:
@@ -97,16 +109,24 @@ def replay(text: str) -> str:
         if step.prose:
             result += step.prose
             continue
-        happened: list[str] = []
-        for line, command in step.commands:
-            try:
-                happened += perform(cluster, command)
-            except ScenarioError as error:
-                raise ScenarioError(f"line {line}: {error}") from error
-            except AssertionError as error:
-                raise AssertionError(f"line {line}: {command!r}: {error}") from error
-        result += [*(command for _, command in step.commands), LINE, *(line.rstrip() for line in happened or [NOTHING])]
+        output = _perform_step(cluster, step) or [NOTHING]
+        result += [command for _, command in step.commands]
+        result.append(LINE)
+        result += [line.rstrip() for line in output]
     return "\n".join(result) + "\n"
+
+
+def _perform_step(cluster: Cluster, step: Step) -> list[str]:
+    """Run the commands of a step, and return their output. An error gets the number of its line."""
+    output: list[str] = []
+    for number, command in step.commands:
+        try:
+            output += perform(cluster, command)
+        except ScenarioError as error:
+            raise ScenarioError(f"line {number}: {error}") from error
+        except AssertionError as error:
+            raise AssertionError(f"line {number}: {command!r}: {error}") from error
+    return output
 
 
 def difference(path: Path) -> str:
@@ -118,6 +138,19 @@ def difference(path: Path) -> str:
         expected.splitlines(), replay(expected).splitlines(), f"{path} says", "what happens", lineterm="", n=6
     )
     return "\n".join(lines)
+
+
+def _process_file(path: Path, *, rewrite: bool) -> str:
+    """Rewrite or compare one file. Return its difference or its error, or "" if all is well."""
+    try:
+        if rewrite:
+            path.write_text(replay(path.read_text(encoding="utf-8")), encoding="utf-8")
+            return ""
+        return difference(path)
+    except OSError as error:
+        return f"{path}: {error.strerror}"
+    except (ScenarioError, AssertionError, UnicodeDecodeError) as error:
+        return f"{path}: {error}"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -135,15 +168,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error("name the scenario files")
     failed = False
     for path in options.files:
-        try:
-            if options.rewrite:
-                path.write_text(replay(path.read_text(encoding="utf-8")), encoding="utf-8")
-                continue
-            complaint = difference(path)
-        except OSError as error:
-            complaint = f"{path}: {error.strerror}"
-        except (ScenarioError, AssertionError, UnicodeDecodeError) as error:
-            complaint = f"{path}: {error}"
+        complaint = _process_file(path, rewrite=options.rewrite)
         if complaint:
             failed = True
             print(complaint)  # noqa: T201 (this is a command)

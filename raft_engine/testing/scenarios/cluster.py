@@ -1,7 +1,9 @@
 """The cluster of a scenario: real cores, with everything around them under the control of the file.
+
 Nothing happens by itself. Messages stay in flight until they are delivered, the clock stops until
 it is moved, and a slow disk keeps its writes until it is flushed. All events are recorded in
 `lines`, in their order.
+
 Source: etcd `rafttest/interaction_env.go`.
 """
 
@@ -123,7 +125,9 @@ class Flight:
     message: Message
 
     def __str__(self) -> str:
-        return f"{self.sender.node_id}->{self.target.node_id} {' '.join(filter(None, describe(self.message)))}"
+        kind, details = describe(self.message)
+        text = f"{kind} {details}" if details else kind
+        return f"{self.sender.node_id}->{self.target.node_id} {text}"
 
 
 class Cluster:
@@ -135,12 +139,14 @@ class Cluster:
         self.actors: dict[int, Actor] = {}
         self.flights: list[Flight] = []
         self.cut: set[tuple[int, int]] = set()
+        """The blocked directions of links, as the numbers of the sender and the target."""
         self.lines: list[str] = []
         self._tickets: dict[int, str] = {}
         self.safety = Safety()
         self._snapshots: dict[str, tuple[SnapshotMeta, Machine]] = {}
         self._incarnations = 0
         self._have_peers_changed = False
+        """Whether a core has given the command `SetPeers`. `feed` connects the nodes after the event."""
 
     # -- nodes -------------------------------------------------------------------------------------
 
@@ -195,16 +201,16 @@ class Cluster:
 
     def connect_all(self) -> None:
         """Tell every node which of its peers have become reachable."""
-        for one in self.running():
-            assert one.engine is not None
-            for peer in sorted(one.engine.state.membership.members()):
+        for actor in self.running():
+            assert actor.engine is not None
+            for peer in sorted(actor.engine.state.membership.members()):
                 other = self.actors[peer.node_id]
-                if other is one or other.engine is None or not self.linked(one.number, other.number):
+                if other is actor or other.engine is None or not self.linked(actor.number, other.number):
                     continue
                 if other.me != peer:
-                    self.feed(one, PeerReplaced(peer, other.me.incarnation))
-                elif peer not in one.engine.state.connected:
-                    self.feed(one, PeerConnected(peer))
+                    self.feed(actor, PeerReplaced(peer, other.me.incarnation))
+                elif peer not in actor.engine.state.connected:
+                    self.feed(actor, PeerConnected(peer))
 
     def linked(self, one: int, other: int) -> bool:
         return (one, other) not in self.cut and (other, one) not in self.cut
@@ -236,8 +242,9 @@ class Cluster:
 
     def flush(self, actor: Actor, count: int | None = None) -> bool:
         """Make pending writes durable, or only the first `count`. Return whether there were any."""
-        pending = len(actor.writing)
-        writes = [actor.writing.popleft() for _ in range(pending if count is None else min(count, pending))]
+        pending_count = len(actor.writing)
+        flushed_count = pending_count if count is None else min(count, pending_count)
+        writes = [actor.writing.popleft() for _ in range(flushed_count)]
         for write in writes:
             actor.durable.do(write)
         if writes:
@@ -253,7 +260,9 @@ class Cluster:
         """Deliver a message, or lose it."""
         self.flights.remove(flight)
         target = self.actors[flight.target.node_id]
-        if (flight.sender.node_id, flight.target.node_id) in self.cut or target.engine is None or target.me != flight.target:
+        is_link_cut = (flight.sender.node_id, flight.target.node_id) in self.cut
+        is_for_other_incarnation = target.me != flight.target
+        if is_link_cut or target.engine is None or is_for_other_incarnation:
             self.say(f"lost {flight}")
             return
         self.say(f"{flight}")
@@ -277,36 +286,48 @@ class Cluster:
     # -- commands ----------------------------------------------------------------------------------
 
     def _carry_out(self, actor: Actor, commands: list[Command]) -> None:
-        number = actor.number
+        """Start the commands of a core, record a new commit index, and let a fast state machine work."""
         for command in commands:
-            if isinstance(command, LogCommand):
-                self.say(f"  {number} {_describe_write(command)}" + (" (not durable yet)" if actor.slow_disk else ""))
-                actor.view.do(command)
-                actor.writing.append(command)
-            elif isinstance(command, SendMessage):
-                self.flights.append(Flight(actor.me, command.target, command.message))
-            elif isinstance(command, ReplicateEntries):
-                self._replicate(actor, command)
-            elif isinstance(command, SendSnapshotChunk):
-                self.flights.append(Flight(actor.me, command.target, self._chunk(command)))
-            elif isinstance(command, Report):
-                self.say(f"  {number} reports {command.event}: {command.detail}")
-            elif isinstance(command, Respond | RespondReads):
-                tickets = [command.ticket] if isinstance(command, Respond) else command.tickets
-                for ticket in tickets:
-                    self.say(f"  {number} answers {self._tickets[ticket]}: {describe_outcome(command.outcome)}")
-            elif isinstance(command, RespondWrites):
-                for ticket, log_id, result in command.writes:
-                    self.say(f"  {number} answers {self._tickets[ticket]}: {describe_outcome(WriteOutcome(log_id, result))}")
-            elif isinstance(command, SetPeers):
-                self._have_peers_changed = True
-            else:
-                actor.work.append(partial(self._work_on, actor, command))
+            self._start_command(actor, command)
         if actor.engine is not None and actor.engine.state.committed > actor.committed:
             actor.committed = actor.engine.state.committed
-            self.say(f"  {number} commits {actor.committed}")
+            self.say(f"  {actor.number} commits {actor.committed}")
         if not actor.slow_machine:
             self.work(actor)
+
+    def _start_command(self, actor: Actor, command: Command) -> None:
+        """Record a report or an answer at once. Queue writes, messages and the work of the state machine."""
+        if isinstance(command, LogCommand):
+            self._queue_write(actor, command)
+        elif isinstance(command, SendMessage):
+            self.flights.append(Flight(actor.me, command.target, command.message))
+        elif isinstance(command, ReplicateEntries):
+            self._replicate(actor, command)
+        elif isinstance(command, SendSnapshotChunk):
+            self.flights.append(Flight(actor.me, command.target, self._chunk(command)))
+        elif isinstance(command, Report):
+            self.say(f"  {actor.number} reports {command.event}: {command.detail}")
+        elif isinstance(command, Respond):
+            self._record_answer(actor, command.ticket, command.outcome)
+        elif isinstance(command, RespondReads):
+            for ticket in command.tickets:
+                self._record_answer(actor, ticket, command.outcome)
+        elif isinstance(command, RespondWrites):
+            for ticket, log_id, result in command.writes:
+                self._record_answer(actor, ticket, WriteOutcome(log_id, result))
+        elif isinstance(command, SetPeers):
+            self._have_peers_changed = True
+        else:
+            actor.work.append(partial(self._work_on, actor, command))
+
+    def _queue_write(self, actor: Actor, command: LogCommand) -> None:
+        note = " (not durable yet)" if actor.slow_disk else ""
+        self.say(f"  {actor.number} {_describe_write(command)}{note}")
+        actor.view.do(command)
+        actor.writing.append(command)
+
+    def _record_answer(self, actor: Actor, ticket: Ticket, outcome: Outcome) -> None:
+        self.say(f"  {actor.number} answers {self._tickets[ticket]}: {describe_outcome(outcome)}")
 
     def _replicate(self, actor: Actor, command: ReplicateEntries) -> None:
         entries = tuple(actor.view.read(command.prev.index, command.upto))
@@ -347,12 +368,12 @@ class Cluster:
         chunk = command.chunk
         meta = command.chunk.meta
         received_id, received_bytes = actor.received
-        have = received_bytes if received_id == meta.snapshot_id else 0
-        if chunk.offset <= have:
-            have = max(have, chunk.offset + len(chunk.data))
-        actor.received = (meta.snapshot_id, have)
-        complete = have == meta.size_bytes
-        stored = SnapshotChunkStored(command.sender, chunk.session, chunk.round, meta, have, complete)
+        stored_bytes = received_bytes if received_id == meta.snapshot_id else 0
+        if chunk.offset <= stored_bytes:
+            stored_bytes = max(stored_bytes, chunk.offset + len(chunk.data))
+        actor.received = (meta.snapshot_id, stored_bytes)
+        complete = stored_bytes == meta.size_bytes
+        stored = SnapshotChunkStored(command.sender, chunk.session, chunk.round, meta, stored_bytes, complete)
         self.feed(actor, stored)
 
     def _apply(self, actor: Actor, command: Apply) -> None:
@@ -374,7 +395,8 @@ class Cluster:
 
     def _install(self, actor: Actor, meta: SnapshotMeta) -> None:
         actor.snapshot = self._snapshots[meta.snapshot_id]
-        actor.machine = copy(actor.snapshot[1])
+        _, machine = actor.snapshot
+        actor.machine = copy(machine)
         actor.received = ("", 0)
         self.feed(actor, SnapshotInstalled(meta))
 
@@ -460,13 +482,18 @@ def _describe_write(command: LogCommand) -> str:
     if isinstance(command, SaveHardState):
         return f"saves {describe_hard_state(command.hard_state)}"
     if isinstance(command, AppendEntries):
-        terms = sorted({entry.term for entry in command.entries})
-        memberships = [decode_membership(entry.data) for entry in command.entries if entry.kind == EntryKind.MEMBERSHIP]
-        first = command.entries[0].index
-        members = "".join(f" {membership}" for membership in memberships)
-        return f"appends {span(first - 1, first + len(command.entries) - 1)} of T{',T'.join(map(str, terms))}{members}"
+        return _describe_append(command)
     if isinstance(command, TruncateLog):
         return f"drops what follows {command.after}"
     if isinstance(command, PurgeLog):
         return f"purges up to {command.upto.index}"
     return f"begins its log anew after {short(command.upto)}"
+
+
+def _describe_append(command: AppendEntries) -> str:
+    """Return a text such as `appends [4..7] of T1,T2`, followed by the memberships among the entries."""
+    entries = command.entries
+    terms = ",".join(f"T{term}" for term in sorted({entry.term for entry in entries}))
+    memberships = "".join(f" {decode_membership(entry.data)}" for entry in entries if entry.kind == EntryKind.MEMBERSHIP)
+    after = entries[0].index - 1
+    return f"appends {span(after, after + len(entries))} of {terms}{memberships}"

@@ -1,9 +1,11 @@
 """The commands of scenario files, one function each.
+
 A function gets the cluster and the rest of the line. The cluster records the events, and a command
 that only shows something adds its own lines.
 
 The docstring of a command is `usage: meaning`, for `--words` and error messages.
 docs/internals/scenarios.md explains the files to users.
+
 Source: etcd `rafttest/interaction_env_handler*.go`.
 """
 
@@ -43,6 +45,7 @@ from raft_engine.testing.scenarios.disk import DiskImage
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import NOBODY, LogIndex, NodeId, Term
+from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation
 from raft_engine.types.vote import Vote
 
@@ -77,14 +80,20 @@ def _read(words: Words, *, flags: Iterable[str] = (), options: Iterable[str] = (
         options: The names of the options that it accepts.
         plain: The greatest number of plain words, or None for any number.
     """
-    given = dict(word.split("=", 1) for word in words if "=" in word)
-    for name in given:
+    given_options = dict(word.split("=", 1) for word in words if "=" in word)
+    for name in given_options:
         if name not in options:
-            raise ScenarioError(f"{name!r} is not an option here{nearest(name, list(options)) if options else ''}")
-    rest = [word for word in words if "=" not in word and word not in flags]
-    if plain is not None and len(rest) > plain:
-        raise ScenarioError(f"{rest[plain]!r} is not expected here{nearest(rest[plain], list(flags)) if flags else ''}")
-    return Line(rest, frozenset(words) & frozenset(flags), given)
+            raise ScenarioError(f"{name!r} is not an option here{_suggestion(name, options)}")
+    plain_words = [word for word in words if "=" not in word and word not in flags]
+    if plain is not None and len(plain_words) > plain:
+        surplus = plain_words[plain]
+        raise ScenarioError(f"{surplus!r} is not expected here{_suggestion(surplus, flags)}")
+    given_flags = frozenset(words) & frozenset(flags)
+    return Line(plain_words, given_flags, given_options)
+
+
+def _suggestion(word: str, accepted: Iterable[str]) -> str:
+    return nearest(word, list(accepted)) if accepted else ""
 
 
 def _actors(cluster: Cluster, words: Sequence[str]) -> list[Actor]:
@@ -126,8 +135,9 @@ def given(cluster: Cluster, words: Words) -> None:
     del actor.durable.entries[1:]
     for index, term in enumerate(terms, 2):
         actor.durable.entries.append(make_entry(Term(term), NOBODY, LogIndex(index), EntryKind.NORMAL, b""))
-    term = int(line.number("term", max(terms, default=0)))
-    vote = Vote(Term(term), NodeId(int(line.number("voted", 0))), committed=False)
+    current_term = int(line.number("term", max(terms, default=0)))
+    voted_for = int(line.number("voted", 0))
+    vote = Vote(Term(current_term), NodeId(voted_for), committed=False)
     actor.durable.hard_state = HardState(vote)
 
 
@@ -246,14 +256,7 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
     links = [tuple(word.split("->")) for word in line.plain if "->" in word]
     kinds = {word for word in line.plain if "->" not in word}
     _check_selectors(cluster, links, kinds)
-
-    def is_selected(flight: Flight) -> bool:
-        sender = str(flight.sender.node_id)
-        target = str(flight.target.node_id)
-        on_link = not links or any(one in {"", sender} and other in {"", target} for one, other in links)
-        return on_link and (not kinds or describe(flight.message)[0] in kinds)
-
-    selected = [flight for flight in cluster.flights if is_selected(flight)]
+    selected = [flight for flight in cluster.flights if _matches_links(flight, links) and _matches_kinds(flight, kinds)]
     if not selected:
         in_flight = "; ".join(map(str, cluster.flights)) or "nothing"
         raise ScenarioError(f"no message in flight matches; in flight: {in_flight}")
@@ -262,6 +265,23 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
         return selected[max(0, len(selected) - count) :]
     count = int(line.number("count", len(selected)))
     return selected[:count]
+
+
+def _matches_links(flight: Flight, links: Sequence[tuple[str, ...]]) -> bool:
+    """Return whether a message is on one of the links, if any are named. An empty end means any node."""
+    if not links:
+        return True
+    matching_senders = {"", str(flight.sender.node_id)}
+    matching_targets = {"", str(flight.target.node_id)}
+    return any(sender in matching_senders and target in matching_targets for sender, target in links)
+
+
+def _matches_kinds(flight: Flight, kinds: set[str]) -> bool:
+    """Return whether a message is of one of the kinds, if any are named."""
+    if not kinds:
+        return True
+    kind, _ = describe(flight.message)
+    return kind in kinds
 
 
 def _check_selectors(cluster: Cluster, links: Iterable[tuple[str, ...]], kinds: Iterable[str]) -> None:
@@ -295,7 +315,8 @@ def apply(cluster: Cluster, words: Words) -> None:
 
 def partition(cluster: Cluster, words: Words) -> None:
     """partition 1 2 | 3: block all messages between the groups."""
-    groups = [[_actor(cluster, word).number for word in group.split()] for group in " ".join(words).split("|")]
+    group_texts = " ".join(words).split("|")
+    groups = [[_actor(cluster, word).number for word in text.split()] for text in group_texts]
     for one, other in permutations(groups, 2):
         cluster.cut.update(product(one, other))
 
@@ -370,7 +391,8 @@ def wipe(cluster: Cluster, words: Words) -> None:
     cluster.actors[actor.number] = fresh
     if "until" in line.options:
         until = _entry_of_any_node(cluster, int(line.options["until"])).log_id
-        fresh.durable = DiskImage(HardState(actor.durable.hard_state.vote, Recovery(until, "rejoin")))
+        kept_vote = actor.durable.hard_state.vote
+        fresh.durable = DiskImage(HardState(kept_vote, Recovery(until, "rejoin")))
 
 
 def _entry_of_any_node(cluster: Cluster, index: int) -> Entry:
@@ -550,22 +572,28 @@ def status(cluster: Cluster, words: Words) -> None:
             cluster.say(f"{actor.number} is down, disk: {describe_hard_state(actor.durable.hard_state)}")
             continue
         metrics = actor.engine.metrics(cluster.time(actor))
-        ends = f"last={short(metrics.last_log)} committed={metrics.committed.index} applied={metrics.applied.index}"
-        extra = ""
-        if metrics.snapshot.index:
-            extra += f" snapshot={metrics.snapshot.index}"
-        if metrics.purged.index:
-            extra += f" purged={metrics.purged.index}"
-        if metrics.transfer_to is not None:
-            extra += f" transfer to {metrics.transfer_to}"
-        cluster.say(f"{actor.number} {metrics.state} T{metrics.term} leader={metrics.leader or '-'} {ends}{extra}")
+        cluster.say(f"{actor.number} {_describe_metrics(metrics)}")
         leader = actor.engine.state.leader
         targets = {} if leader is None else leader.progress
         for peer, progress in sorted(targets.items()):
-            shown = metrics.replication[peer.node_id].state if metrics.replication else progress.mode.value
-            cluster.say(f"  {peer.node_id}: {shown} {_describe_progress(progress, cluster.time(actor))}")
+            target_state = metrics.replication[peer.node_id].state if metrics.replication else progress.mode.value
+            cluster.say(f"  {peer.node_id}: {target_state} {_describe_progress(progress, cluster.time(actor))}")
         for alarm in metrics.alarms:
             cluster.say(f"  alarm {alarm.code}: {alarm.detail}")
+
+
+def _describe_metrics(metrics: RaftMetrics) -> str:
+    words = [
+        f"{metrics.state} T{metrics.term} leader={metrics.leader or '-'}",
+        f"last={short(metrics.last_log)} committed={metrics.committed.index} applied={metrics.applied.index}",
+    ]
+    if metrics.snapshot.index:
+        words.append(f"snapshot={metrics.snapshot.index}")
+    if metrics.purged.index:
+        words.append(f"purged={metrics.purged.index}")
+    if metrics.transfer_to is not None:
+        words.append(f"transfer to {metrics.transfer_to}")
+    return " ".join(words)
 
 
 def _describe_progress(progress: Progress, now: float) -> str:
@@ -656,7 +684,7 @@ def perform(cluster: Cluster, line: str) -> list[str]:
     if word not in WORDS:
         raise ScenarioError(f"{word!r} is not a word of the scenario language{nearest(word, list(WORDS))}")
     cluster.lines = []
-    before = list(cluster.flights)
+    earlier_flights = list(cluster.flights)
     try:
         WORDS[word](cluster, rest)
     except ScenarioError as error:
@@ -665,13 +693,18 @@ def perform(cluster: Cluster, line: str) -> list[str]:
         raise ScenarioError(f"{line!r}: {error!r}; usage: {_usage(WORDS[word])[0]}") from error
     if quiet:
         return []
-    sent = list(cluster.flights)  # minus those that were in flight before; equal messages count separately
-    for flight in before:
-        if flight in sent:
-            sent.remove(flight)
     if word != "flights":
-        cluster.lines += [f"  sent {flight}" for flight in sent]
+        cluster.lines += [f"  sent {flight}" for flight in _new_flights(cluster, earlier_flights)]
     return cluster.lines
+
+
+def _new_flights(cluster: Cluster, earlier_flights: Iterable[Flight]) -> list[Flight]:
+    """Return the messages in flight without `earlier_flights`. Equal messages count separately."""
+    new_flights = list(cluster.flights)
+    for flight in earlier_flights:
+        if flight in new_flights:
+            new_flights.remove(flight)
+    return new_flights
 
 
 def new_cluster() -> Cluster:
