@@ -11,6 +11,7 @@ Source: Jepsen (histories); dissertation 6.3 (idempotency) and 6.4 (reads).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, cast
 
@@ -75,6 +76,15 @@ class _Stored(NamedTuple):
     revision: int
 
 
+class _Write(NamedTuple):
+    """A write as the history describes it (see `ClientOperation`), and the encoded command as `data`."""
+
+    kind: str
+    data: bytes
+    value: str | None = None
+    expected: str | None = None
+
+
 class Users(Protocol):
     """All clients of the cluster."""
 
@@ -97,7 +107,7 @@ class Users(Protocol):
 
 
 class Clients:
-    """All clients of the cluster."""
+    """The `Users` of the bundled key-value store."""
 
     def __init__(self, simulation: SimCluster) -> None:
         self.history: list[ClientOperation] = []
@@ -124,26 +134,23 @@ class Clients:
         node = node or self._simulation.choose_node(self._leader, chance)
         self._write_count += 1
         number = self._write_count
-        value = f"v{number}"
         idempotency_key = f"w{number}".encode() if chance.random() < 0.5 else None
-        kind = "put"
-        expected = None
-        if roll < 0.08:
-            kind = "delete"
-            data = encode_delete(key.encode(), None, idempotency_key)
-        elif roll < 0.25 and key in self._last_read:
-            kind = "cas"
-            stored = self._last_read[key]
-            expected = stored.value if stored is not None else None
-            condition = Condition(stored.revision) if stored is not None else Condition(absent=True)
-            data = encode_put(key.encode(), value.encode(), condition, idempotency_key)
-        else:
-            data = encode_put(key.encode(), value.encode(), None, idempotency_key)
-        now = self._simulation.now
-        operation = ClientOperation(client, kind, key, None if kind == "delete" else value, expected, now, node.node_id)
+        write = self._choose_write(roll, key, f"v{number}", idempotency_key)
+        operation = ClientOperation(client, write.kind, key, write.value, write.expected, self._simulation.now, node.node_id)
         self.history.append(operation)
         retries = _TRIES_MAX - 1 if idempotency_key is not None else 0
-        self._submit(operation, number, data, node, retries=retries, is_first=True)
+        self._submit(operation, number, write.data, node, retries=retries, is_first=True)
+
+    def _choose_write(self, roll: float, key: str, value: str, idempotency_key: bytes | None) -> _Write:
+        """Return a delete, a cas or a put, depending on `roll`. A cas expects the last read of its key."""
+        if roll < 0.08:
+            return _Write("delete", encode_delete(key.encode(), None, idempotency_key))
+        if roll < 0.25 and key in self._last_read:
+            stored = self._last_read[key]
+            condition = Condition(absent=True) if stored is None else Condition(stored.revision)
+            data = encode_put(key.encode(), value.encode(), condition, idempotency_key)
+            return _Write("cas", data, value, expected=None if stored is None else stored.value)
+        return _Write("put", encode_put(key.encode(), value.encode(), None, idempotency_key), value)
 
     def _submit(
         self, operation: ClientOperation, number: int, data: bytes, node: SimNode, *, retries: int, is_first: bool
@@ -237,13 +244,14 @@ class Clients:
         store = node.machine.inner
         assert isinstance(store, MemoryStore)
         item = store.get(operation.key.encode())
-        operation.result = None if item is None else item[0].decode()
+        stored = None if item is None else _Stored(value=item[0].decode(), revision=item[1])
+        operation.result = None if stored is None else stored.value
         operation.index = node.machine.last_applied.index
         operation.start_number = node.start_number
         operation.returned_at = self._simulation.now
         self.history.append(operation)
         if operation.mode != "stale":
-            self._last_read[operation.key] = None if item is None else _Stored(item[0].decode(), item[1])
+            self._last_read[operation.key] = stored
 
     # -- checking the whole history ----------------------------------------------------------------
 
@@ -266,50 +274,69 @@ class Clients:
             for index, key, value in self._simulation.checks.writes()
         ]
         self._check_real_time_order()
-        stale_reads = []
-        linearizable_reads = []
-        for number, item in enumerate(self.history):
-            if item.mode == "stale":
-                stale_reads.append(StaleRead(("stale", item.node, item.start_number), item.key, item.result, item.index))
-            elif item.kind == "get":
-                # Each of these reads is a reader of its own, so only its value is compared with the log.
-                linearizable_reads.append(StaleRead(("other", number), item.key, item.result, item.index))
-        for reads in (stale_reads, linearizable_reads):
-            verdict = check_stale(reads, writes)
-            assert verdict.ok, f"client history: {verdict}"
+        self._check_reads_against_log(writes)
         operations = [_as_operation(item) for item in self.history if item.mode != "stale"]
         verdict = check(operations, _WORK_MAX)
         assert verdict.ok or verdict.undecided, f"client history: {verdict}"
 
     def _check_real_time_order(self) -> None:
-        """Check that an operation which was answered before another operation was called has taken
-        effect before that other operation.
-
-        The check walks through all calls and returns in the order of time. At each call, it notes the
-        newest operation: the one with the highest index that has returned so far.
-        """
-        events = []
-        for number, item in enumerate(self.history):
-            if _is_placed(item):
-                events.append((item.invoked_at, "call", number))
-                events.append((item.returned_at or 0.0, "return", number))
-        newest: ClientOperation | None = None
-        newest_at_call: dict[int, ClientOperation | None] = {}
-        # At one instant, "call" sorts before "return", so operations that only touch count as concurrent.
-        for _time, event, number in sorted(events):
-            if event == "call":
-                newest_at_call[number] = newest
-                continue
-            item = self.history[number]
-            earlier = newest_at_call[number]
-            earlier_index = 0 if earlier is None else earlier.index
-            # A read may see the same index as the earlier operation, but a write needs a new one.
-            least = earlier_index if item.kind == "get" else earlier_index + 1
-            assert item.index >= least, (
-                f"client history: {item} took effect before {earlier}, which was over when it was called"
+        """Check that no operation took effect before one that was over when it was called."""
+        for operation, predecessor in _with_predecessors(self.history):
+            predecessor_index = _index_or_zero(predecessor)
+            # A read may see the same index as its predecessor, but a write needs a new one.
+            least_index = predecessor_index if operation.kind == "get" else predecessor_index + 1
+            assert operation.index >= least_index, (
+                f"client history: {operation} took effect before {predecessor}, which was over when it was called"
             )
-            if item.index > (0 if newest is None else newest.index):
-                newest = item
+
+    def _check_reads_against_log(self, writes: list[tuple[int, str, str | None]]) -> None:
+        """Check that each read returned the value that its key had at the read's index.
+
+        `check_stale` also demands that the index of one reader never goes back. The stale reads of one
+        process share a reader. Each linearizable read is a reader of its own, because
+        `_check_real_time_order` checks the order of those reads.
+
+        Args:
+            writes: (index, key, value) of the applied writes, in order.
+        """
+        stale_reads = []
+        linearizable_reads = []
+        for number, operation in enumerate(self.history):
+            if operation.mode == "stale":
+                process = ("stale", operation.node, operation.start_number)
+                stale_reads.append(StaleRead(process, operation.key, operation.result, operation.index))
+            elif operation.kind == "get":
+                linearizable_reads.append(StaleRead(("other", number), operation.key, operation.result, operation.index))
+        for reads in (stale_reads, linearizable_reads):
+            verdict = check_stale(reads, writes)
+            assert verdict.ok, f"client history: {verdict}"
+
+
+def _with_predecessors(history: list[ClientOperation]) -> Iterator[tuple[ClientOperation, ClientOperation | None]]:
+    """Yield each operation that must fit the real-time order, with its predecessor, in the order of the answers.
+
+    Of all operations that were answered before an operation was called, its predecessor has the highest index.
+    """
+    events = []
+    for number, operation in enumerate(history):
+        if _must_fit_real_time_order(operation):
+            events.append((operation.invoked_at, "call", number))
+            events.append((operation.returned_at or 0.0, "return", number))
+    highest_answered: ClientOperation | None = None
+    predecessors: dict[int, ClientOperation | None] = {}
+    # At one instant, "call" sorts before "return", so operations that only touch count as concurrent.
+    for _time, event, number in sorted(events):
+        if event == "call":
+            predecessors[number] = highest_answered
+            continue
+        operation = history[number]
+        yield operation, predecessors[number]
+        if operation.index > _index_or_zero(highest_answered):
+            highest_answered = operation
+
+
+def _index_or_zero(operation: ClientOperation | None) -> int:
+    return 0 if operation is None else operation.index
 
 
 def _index_of_write(outcome: WriteOutcome) -> int:
@@ -322,11 +349,13 @@ def _index_of_write(outcome: WriteOutcome) -> int:
     return outcome.log_id.index
 
 
-def _is_placed(operation: ClientOperation) -> bool:
-    """Return whether the operation's place in the log is known."""
-    return (
-        operation.returned_at is not None and operation.mode != "stale" and (operation.index > 0 or operation.kind == "get")
-    )
+def _must_fit_real_time_order(operation: ClientOperation) -> bool:
+    """Return whether the operation is linearizable and its place in the log is known."""
+    if operation.returned_at is None or operation.mode == "stale":
+        return False
+    if operation.kind == "get":
+        return True  # a read at index 0 saw the empty store
+    return operation.index > 0
 
 
 def _as_operation(operation: ClientOperation) -> Operation:

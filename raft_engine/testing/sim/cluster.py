@@ -107,7 +107,10 @@ class SimCluster(ABC):
         """Record what a node did with an event."""
 
     def violated(self, what: str) -> None:
-        """Record a broken guarantee where an exception would be swallowed."""
+        """Record a broken guarantee, for callers whose exceptions would be swallowed.
+
+        The first violation is raised when the current action has returned.
+        """
         self._violation = self._violation or what
 
     def void_leases(self) -> None:
@@ -160,11 +163,13 @@ class SimCluster(ABC):
         """
         is_at_disk_call = how == "crash_at_disk_call"
         if power:
-            if node.lose_power(node.dice):
+            has_torn_write = node.lose_power(node.dice)
+            if has_torn_write:
                 self.chaos.count("torn_write")
             if is_at_disk_call:
                 self.chaos.count("power_loss")
-        self._end(node, how or ("power" if power else "killed"))
+        default_cause = "power" if power else "killed"
+        self._end(node, how or default_cause)
         if is_at_disk_call and not node.under_repair:
             self.at(node.dice.random() * 1000, lambda: self.restart(node))
 
@@ -202,60 +207,80 @@ class SimCluster(ABC):
 
     def reconnect_all(self) -> None:
         """Tell every node which of its peers it can reach."""
-        for one in (*self.nodes.values(), *self.clones):
-            if one.engine is not None:
-                self._reconnect(one)
+        for node in (*self.nodes.values(), *self.clones):
+            if node.engine is not None:
+                self._reconnect(node)
 
-    def _reconnect(self, one: SimNode) -> None:
-        """Tell `one` which peers it can reach. A wiped node knows no members, and dials the peers that it has met."""
-        met_peers = one.handshakes.boots.known if one.handshakes is not None else {}
-        for peer in sorted(one.state.membership.members() or met_peers):
-            other = self.nodes[peer.node_id]
-            if one.node_id == peer.node_id or other.engine is None:
-                continue
-            if not (self.network.linked(one.node_id, other.node_id) and one.can_connect and other.can_connect):
-                continue
-            if other.me != peer:
-                one.feed(PeerReplaced(peer, other.me.incarnation))
-            elif peer not in one.state.connected:
-                is_accepted = one.handshakes is None or one.handshakes.dial(other)
-                if is_accepted:
-                    one.feed(PeerConnected(peer))
-            if one.engine is None:  # the event has ended its process
-                return
+    def _reconnect(self, node: SimNode) -> None:
+        """Tell `node` which peers it can reach. A wiped node knows no members, and dials the peers that it has met."""
+        met_peers = node.handshakes.boots.known if node.handshakes is not None else {}
+        for peer in sorted(node.state.membership.members() or met_peers):
+            if self._can_reach(node, self.nodes[peer.node_id]):
+                self._connect(node, peer)
+                if node.engine is None:  # it has died while it handled the connection
+                    return
+
+    def _can_reach(self, node: SimNode, other: SimNode) -> bool:
+        """Return whether `node` can open a connection to a running process of another node."""
+        if node.node_id == other.node_id or other.engine is None:
+            return False
+        return self.network.linked(node.node_id, other.node_id) and node.can_connect and other.can_connect
+
+    def _connect(self, node: SimNode, peer: PeerId) -> None:
+        """Connect `node` to a reachable peer, or tell it that another incarnation runs at the peer's address."""
+        at_address = self.nodes[peer.node_id]
+        if at_address.me != peer:
+            node.feed(PeerReplaced(peer, at_address.me.incarnation))
+            return
+        if peer in node.state.connected:
+            return
+        is_accepted = node.handshakes is None or node.handshakes.dial(at_address)
+        if is_accepted:
+            node.feed(PeerConnected(peer))
 
     def answers_at_address(self, node_id: NodeId, asker: SimNode) -> tuple[PeerId, Lineage, bool] | None:
         """Return the node and boot that answer at this node's address, and whether that node runs
         on an unconfirmed copy. Return None if no node answers.
         """
         node = self.nodes[node_id]
-        if node.handshakes is None or self.now < node.paused_until or not self.network.linked(asker.node_id, node_id):
+        is_paused = self.now < node.paused_until
+        if node.handshakes is None or is_paused:
             return None
-        if not (node.can_connect and asker.can_connect):
+        is_reachable = self.network.linked(asker.node_id, node_id) and node.can_connect and asker.can_connect
+        if not is_reachable:
             return None
         return node.me, node.handshakes.boots.mine, node.handshakes.boots.is_unconfirmed()
 
     def send(self, node: SimNode, target: PeerId, message: Message) -> None:
         """Send a message to one incarnation of a node. Drop the message if another incarnation runs there."""
-        other: Process = self.nodes[target.node_id]
-        if node.handshakes is not None and isinstance(message, RESPONSES):
-            # An answer goes to the process that connected, which may be a clone at another address.
-            other = node.handshakes.accepted_from.get(target, other)
-        if other.me != target or other.engine is None:
+        recipient = self._recipient(node, target, message)
+        if recipient.me != target or recipient.engine is None:
             return
-        start_number = other.start_number
+        start_number_when_sent = recipient.start_number
         event = MessageReceived(node.me, message)
         lineage = node.handshakes.boots.mine if node.handshakes is not None else ()
 
         def arrive() -> None:
-            if other.start_number != start_number:
-                return
-            if other.handshakes is None or other.handshakes.accepts_message(node, lineage, message):
-                other.feed(event)
+            if recipient.start_number != start_number_when_sent:
+                return  # the process has ended, and its connections with it
+            if recipient.handshakes is None or recipient.handshakes.accepts_message(node, lineage, message):
+                recipient.feed(event)
 
-        if self.now < max(node.drops_large_until, self.nodes[target.node_id].drops_large_until):
+        link_drops_large_until = max(node.drops_large_until, self.nodes[target.node_id].drops_large_until)
+        if self.now < link_drops_large_until:
             self._block_link_if_large(node.node_id, target.node_id, message)
         self.network.send(self.faults, node.node_id, target.node_id, arrive, message)
+
+    def _recipient(self, sender: SimNode, target: PeerId, message: Message) -> Process:
+        """Return the process that gets a message.
+
+        A request goes to the target's address. A response goes to the process that connected to the
+        sender, which may be a clone at another address.
+        """
+        at_address = self.nodes[target.node_id]
+        if sender.handshakes is not None and isinstance(message, RESPONSES):
+            return sender.handshakes.accepted_from.get(target, at_address)
+        return at_address
 
     def _block_link_if_large(self, sender: NodeId, target: NodeId, message: Message) -> None:
         """Simulate a link that drops large packets: a message with entries or a snapshot chunk blocks its direction."""

@@ -7,8 +7,10 @@ Terms:
 - A node on a copy is *excluded*: it takes no part in Raft until the other voters have *confirmed*
   the copy (`sim/copy_confirmation`). If they know a later run of the node, it is *fenced* instead,
   which excludes it permanently.
+- The *worst moment* to put a copy back is when a quorum has just needed the node for writes that
+  the copy lacks, and the leader is about to die (`WorstMoment`).
 
-The faults stay within what a cluster can survive:
+The faults stay within *limits*, so that a cluster can survive them:
 - A copy is put back only while the other voters know what the copy lacks. At most a minority of the
   voters may run on copies at once, and only while every member has the incarnation of the
   configuration and an undamaged disk.
@@ -46,6 +48,7 @@ from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SavedDisk, SimNode, Wiped
 from raft_engine.testing.sim.operators import Operators
 from raft_engine.testing.sim.rejoin_tracking import COPIED, Returns
+from raft_engine.types.ids import Boot, PeerId
 from raft_engine.types.membership import Membership
 
 NUMBERS_EACH: Final = 1_000_000
@@ -108,23 +111,15 @@ class Copies:
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
         is_clean_copy = stops_first and self._shut_down_cleanly(node)
         image = self._copied(node)
-        copied_peer = node.me
         if node.engine is None:
             self._simulation.at(dice.random() * 300, lambda: self._simulation.restart(node))
 
         def put_back() -> None:
-            has_new_incarnation = node.me != copied_peer
-            if has_new_incarnation or self._simulation.chaos.is_over or not self._may_forget(node, alone=is_clean_copy):
+            if not self._may_put_copy_back(node, image, is_clean_copy=is_clean_copy):
                 if moment is not None:
                     moment.end()
                 return
-            lost = node.durable.last.index - image.durable.last.index
-            detail = f" loses {lost} entries, ended in order: {is_clean_copy}"
-            self._simulation.note_fault(serial, "copied_directory", node.me, detail)
-            self._returns.begin(node, COPIED)
-            self._put_in_place(node, image)
-            original = node.previous_disk
-            self._simulation.boot(node)
+            original = self._start_on_copy(serial, node, image, is_clean_copy=is_clean_copy)
             if original_returns and original is not None:
                 self._simulation.at(copy_stays_ms, lambda: self.put_original_back(node, image, original, dice))
             if moment is not None:
@@ -132,6 +127,23 @@ class Copies:
 
         writes_ms = WORST_MOMENT_WRITES_MS if at_worst_moment else 0.0
         self._simulation.at(delay_ms + writes_ms, put_back)
+
+    def _may_put_copy_back(self, node: SimNode, image: SavedDisk, *, is_clean_copy: bool) -> bool:
+        """Return whether the copy is still of the node's incarnation, and the limits allow putting it back now."""
+        if node.me != image.me or self._simulation.chaos.is_over:
+            return False
+        return self._may_lose_data(node, as_only_node=is_clean_copy)
+
+    def _start_on_copy(self, serial: int, node: SimNode, image: SavedDisk, *, is_clean_copy: bool) -> SavedDisk | None:
+        """Record the fault, and restart the node on the copy `image`. Return the directory that the copy replaces."""
+        lost_entries = node.durable.last.index - image.durable.last.index
+        detail = f" loses {lost_entries} entries, ended in order: {is_clean_copy}"
+        self._simulation.note_fault(serial, "copied_directory", node.me, detail)
+        self._returns.begin(node, COPIED)
+        self._put_in_place(node, image)
+        original = node.previous_disk
+        self._simulation.boot(node)
+        return original
 
     def put_original_back(
         self, node: SimNode, image: SavedDisk, original: SavedDisk, dice: random.Random, tries: int = 20
@@ -143,21 +155,24 @@ class Copies:
         try again up to `tries` times.
         """
         simulation = self._simulation
-        leader = self._simulation.leader()
-        if node.disk is not image.disk or node.under_repair or node.broken or simulation.chaos.is_over:
+        leader = simulation.leader()
+        runs_on_copy = node.disk is image.disk
+        if not runs_on_copy or node.under_repair or node.broken or simulation.chaos.is_over:
             return
-        if node.takes_no_part and node.previous_disk is original:
+        copy_has_not_participated = node.takes_no_part and node.previous_disk is original
+        if copy_has_not_participated:
             simulation.note("original_put_back", f"{node.me} before its copy participated")
-            self._go_back(node, original)
-        elif leader is not None and leader is not node and self._may_be_outdated(node):
+            self._restart_on_original(node, original)
+        elif leader is not None and leader is not node and self._may_put_outdated_original_back(node):
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=True)
-            simulation.at(WORST_MOMENT_WRITES_MS, lambda: self._outdate(node, image, original, moment))
+            simulation.at(WORST_MOMENT_WRITES_MS, lambda: self._put_outdated_original_back(node, image, original, moment))
         elif tries:
             simulation.at(200.0, lambda: self.put_original_back(node, image, original, dice, tries - 1))
 
-    def _outdate(self, node: SimNode, image: SavedDisk, original: SavedDisk, moment: WorstMoment) -> None:
+    def _put_outdated_original_back(self, node: SimNode, image: SavedDisk, original: SavedDisk, moment: WorstMoment) -> None:
         """Put back the original although its copy has participated."""
-        if node.disk is not image.disk or self._simulation.chaos.is_over or not self._may_be_outdated(node):
+        runs_on_copy = node.disk is image.disk
+        if not runs_on_copy or self._simulation.chaos.is_over or not self._may_put_outdated_original_back(node):
             moment.end()
             return
         self._simulation.note("original_put_back", f"{node.me} although its copy participated")
@@ -166,22 +181,19 @@ class Copies:
         self._simulation.boot(node)
         moment.strike()
 
-    def _may_be_outdated(self, node: SimNode) -> bool:
+    def _may_put_outdated_original_back(self, node: SimNode) -> bool:
         """Return whether the limits allow putting back an original whose copy has participated."""
-        return self._is_known_to_all(node) and self._may_forget(node, alone=True)
+        return self._is_boot_known_to_all(node) and self._may_lose_data(node, as_only_node=True)
 
-    def _is_known_to_all(self, node: SimNode) -> bool:
-        """Return whether every other member has stored the present start of this node."""
+    def _is_boot_known_to_all(self, node: SimNode) -> bool:
+        """Return whether every other member has stored the present boot of this node."""
         leader = self._simulation.leader()
         if leader is None or not self._operators.all_healthy(leader) or node.handshakes is None:
             return False
-        members = leader.state.membership.members() - {node.me}
-        data_dirs = [self._simulation.nodes[peer.node_id].data_dir for peer in sorted(members)]
         boot = node.handshakes.boots.mine[0]
-        return all(
-            data_dir is not None and any(item.peer == node.me and item.boot == boot for item in data_dir.identity.known)
-            for data_dir in data_dirs
-        )
+        other_members = leader.state.membership.members() - {node.me}
+        other_nodes = [self._simulation.nodes[peer.node_id] for peer in sorted(other_members)]
+        return all(_has_stored_boot(other, node.me, boot) for other in other_nodes)
 
     def _move(self, serial: int, dice: random.Random) -> None:
         """Replace all machines: kill every process and copy every directory."""
@@ -213,7 +225,7 @@ class Copies:
         node.takes_no_part = True
         self._simulation.record(node, Wiped("copied", image.durable.last), [])
 
-    def _go_back(self, node: SimNode, original: SavedDisk) -> None:
+    def _restart_on_original(self, node: SimNode, original: SavedDisk) -> None:
         """Restart a node on the directory that its copy has replaced."""
         self._simulation.stop(node)
         node.hold(original)
@@ -244,10 +256,10 @@ class Copies:
         """
         node = self._any_node(dice)
         is_image = dice.random() < 0.5
-        lasts = dice.random() * 4000
+        lasts_ms = dice.random() * 4000
         if node.handshakes is None or not self._is_sound(node) or self._is_alone(node):
             return
-        self._simulation.note_fault(serial, "clone", node.me, f", an image: {is_image}", lasts_ms=lasts)
+        self._simulation.note_fault(serial, "clone", node.me, f", an image: {is_image}", lasts_ms=lasts_ms)
         clone = self.start_clone(node, is_image=is_image)
 
         def end() -> None:
@@ -255,7 +267,7 @@ class Copies:
             clone.end()
             self._simulation.clones.remove(clone)
 
-        self._simulation.at(lasts, end)
+        self._simulation.at(lasts_ms, end)
 
     def start_clone(self, node: SimNode, *, is_image: bool) -> SimNode:
         """Start a second process of a node at another address. Return it."""
@@ -280,9 +292,12 @@ class Copies:
         roll = dice.random()
         if not self._is_sound(node):
             return
-        names = [name for name in node.files.names(DATA) if name.startswith("retired-")]
-        if names and self.undo_wipe(node, names[int(roll * len(names))]):
-            self._simulation.note_fault(serial, "undone_wipe", node.me, f", one of {len(names)} wipes")
+        retired = [name for name in node.files.names(DATA) if name.startswith("retired-")]
+        if not retired:
+            return
+        chosen = retired[int(roll * len(retired))]
+        if self.undo_wipe(node, chosen):
+            self._simulation.note_fault(serial, "undone_wipe", node.me, f", one of {len(retired)} wipes")
 
     def undo_wipe(self, node: SimNode, name: str) -> bool:
         """Stop a node, restore the retired data `name` unless that is refused, and start the
@@ -303,9 +318,9 @@ class Copies:
     def _suspend(self, serial: int, dice: random.Random) -> None:
         leader = self._simulation.leader()
         node = leader if leader is not None and dice.random() < 0.5 else self._any_node(dice)
-        lasts = self._simulation.config.election_timeout_max_ms * (1 + 2 * dice.random())
-        node.paused_until = max(node.paused_until, self._simulation.now + lasts)
-        self._simulation.note_fault(serial, "suspension", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
+        lasts_ms = self._simulation.config.election_timeout_max_ms * (1 + 2 * dice.random())
+        node.paused_until = max(node.paused_until, self._simulation.now + lasts_ms)
+        self._simulation.note_fault(serial, "suspension", node.me, f" for {lasts_ms:.0f} ms", lasts_ms=lasts_ms)
 
     # -- operators ---------------------------------------------------------------------------------
 
@@ -313,38 +328,41 @@ class Copies:
         """Repair excluded nodes, as an operator would. This is called regularly."""
         simulation = self._simulation
         for node in simulation.nodes.values():
-            if self._knows_no_member(node):
+            if self._is_excluded_unawares(node):
                 self._replace_with_empty(node)
                 return
         excluded = [node for node in simulation.nodes.values() if node.takes_no_part]
         if not excluded:
             return
-        some_voter_remains = any(node not in excluded and not self._has_no_vote(node) for node in simulation.nodes.values())
-        if some_voter_remains:
+        participants = [node for node in simulation.nodes.values() if node not in excluded]
+        if any(_may_be_voter(node) for node in participants):
             self._repair(excluded)
-        elif all(self._waits_long(node) for node in excluded):
+        elif all(self._has_waited_too_long(node) for node in excluded):
+            # Every voter runs on a copy, as after a move of the whole cluster.
             for node in excluded:
                 self._accept(node)
 
     def _repair(self, excluded: list[SimNode]) -> None:
-        """Repair each excluded node with the first remedy that fits: its previous directory, the
-        acceptance of its copy, or an empty directory. At most one node gets an empty directory.
-        """
-        simulation = self._simulation
+        """Give each excluded node the remedy that fits, if any. At most one node gets an empty directory."""
         for node in excluded:
             confirming = node.confirming
             if confirming is None or node.under_repair:
                 continue
-            has_no_source = simulation.leader() is None and node.previous_disk is None
-            is_stuck = confirming.needs_a_person or (len(excluded) > 1 and self._waits_long(node))
-            if confirming.is_fenced and node.previous_disk is not None:
-                simulation.note("put_back", f"{node.me} gets the directory on which it ran last")
-                self._go_back(node, node.previous_disk)
-            elif not confirming.is_fenced and has_no_source and self._waits_long(node):
+            if confirming.is_fenced:
+                if node.previous_disk is None:
+                    self._replace_with_empty(node)
+                    return
+                self._simulation.note("put_back", f"{node.me} gets the directory on which it ran last")
+                self._restart_on_original(node, node.previous_disk)
+            elif self._depends_on_its_copy(node) and self._has_waited_too_long(node):
                 self._accept(node)  # this copy was made while all nodes were stopped
-            elif confirming.is_fenced or is_stuck:
+            elif confirming.needs_a_person or (len(excluded) > 1 and self._has_waited_too_long(node)):
                 self._replace_with_empty(node)
                 return
+
+    def _depends_on_its_copy(self, node: SimNode) -> bool:
+        """Return whether the node can get its data neither from a leader nor from its previous directory."""
+        return self._simulation.leader() is None and node.previous_disk is None
 
     def _accept(self, node: SimNode) -> None:
         """Restart a node after `accept-copy`, with which an operator declares that its copy is the newest."""
@@ -376,36 +394,43 @@ class Copies:
     def _replace_with_empty(self, node: SimNode) -> None:
         """Give a node an empty directory, but only while another node leads and none is under repair."""
         leader = self._simulation.leader()
-        if leader not in {None, node} and not any(other.under_repair for other in self._simulation.nodes.values()):
-            self._operators.lose(node, self._chance)
+        if leader is None or leader is node:
+            return
+        if any(other.under_repair for other in self._simulation.nodes.values()):
+            return
+        self._operators.lose(node, self._chance)
 
     def _is_alone(self, node: SimNode) -> bool:
         """Return whether the node is down, or knows no other voter."""
-        return node.engine is None or not node.state.membership.voters() - {node.me}
+        if node.engine is None:
+            return True
+        other_voters = node.state.membership.voters() - {node.me}
+        return not other_voters
 
-    def _knows_no_member(self, node: SimNode) -> bool:
-        """Return whether the leader excludes a node that cannot learn of its exclusion, because its
-        copy predates the node's first entry.
+    def _is_excluded_unawares(self, node: SimNode) -> bool:
+        """Return whether the leader excludes a node that cannot learn of its exclusion.
+
+        Such a node knows no members, because its copy predates the node's first entry.
         """
         leader = self._simulation.leader()
-        leading = leader.leading if leader is not None else None
-        progress = leading.progress.get(node.me) if leading is not None else None
-        is_empty = node.engine is not None and node.state.membership.is_empty
-        return is_empty and progress is not None and bool(progress.rolled_back)
+        if leader is None or leader.leading is None:
+            return False
+        progress = leader.leading.progress.get(node.me)
+        if progress is None or not progress.rolled_back:
+            return False
+        return node.engine is not None and node.state.membership.is_empty
 
-    def _has_no_vote(self, node: SimNode) -> bool:
-        return node.engine is not None and not node.state.is_voter
-
-    def _waits_long(self, node: SimNode) -> bool:
+    def _has_waited_too_long(self, node: SimNode) -> bool:
         return node.confirming is not None and self._simulation.now > node.confirming.since + PATIENCE_MS
 
     # -- the limits --------------------------------------------------------------------------------
 
     def _is_sound(self, node: SimNode) -> bool:
+        """Return whether the node is free of damage, repairs and exclusion. It need not be running."""
         return not (node.under_repair or node.broken or node.is_rotten or node.needs_reboot or node.takes_no_part)
 
-    def _may_forget(self, node: SimNode, *, alone: bool) -> bool:
-        """Return whether the limits allow the node to lose data. With `alone`, no other node may lack any."""
+    def _may_lose_data(self, node: SimNode, *, as_only_node: bool) -> bool:
+        """Return whether the limits allow the node to lose data. With `as_only_node`, no other may lack any."""
         nodes = self._simulation.nodes
         memberships = self._memberships_in_use()
         configs = [config for membership in memberships for config in membership.configs]
@@ -416,9 +441,9 @@ class Copies:
         if self._names_other_incarnation(memberships):
             return False
         minority = min((len(config) - 1) // 2 for config in configs)
-        at_risk_max = min(minority, 1) if alone else minority
-        at_risk = sum(map(_may_lack_data, nodes.values()))
-        return at_risk < at_risk_max
+        lacking_max = min(minority, 1) if as_only_node else minority
+        lacking_already = sum(map(_may_lack_data, nodes.values()))
+        return lacking_already < lacking_max
 
     def _memberships_in_use(self) -> list[Membership]:
         """Return the memberships that the running nodes hold, whether committed or not."""
@@ -431,12 +456,24 @@ class Copies:
         return any(self._simulation.nodes[peer.node_id].me != peer for peer in members)
 
 
+def _may_be_voter(node: SimNode) -> bool:
+    """Return whether the node is a voter. A node that is down counts as one."""
+    return node.engine is None or node.state.is_voter
+
+
+def _has_stored_boot(node: SimNode, peer: PeerId, boot: Boot) -> bool:
+    """Return whether the node has a directory open in which this boot of `peer` is stored."""
+    if node.data_dir is None:
+        return False
+    return any(known.peer == peer and known.boot == boot for known in node.data_dir.identity.known)
+
+
 def _may_lack_data(node: SimNode) -> bool:
     """Return whether a quorum cannot count on the node's data."""
-    return node.takes_no_part or node.is_put_back or node.is_outdated or _recovers(node)
+    return node.takes_no_part or node.is_put_back or node.is_outdated or _is_recovering(node)
 
 
-def _recovers(node: SimNode) -> bool:
+def _is_recovering(node: SimNode) -> bool:
     """Return whether the node lacks entries that it has acknowledged."""
     return bool(node.durable.hard_state.recovery or node.view.hard_state.recovery)
 
@@ -461,9 +498,8 @@ class WorstMoment:
         self._leader = leader
         self._node = node
         self._simulation = simulation
-        self._repair_links = simulation.network.close(
-            {pair for number in self._minority for pair in both_ways(number, simulation.nodes)}
-        )
+        minority_links = {pair for node_id in self._minority for pair in both_ways(node_id, simulation.nodes)}
+        self._repair_links = simulation.network.close(minority_links)
         for step in range(1, 20):
             simulation.at(step * 20.0, lambda: clients.write(leader))
 

@@ -38,7 +38,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from pathlib import Path
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -104,7 +104,7 @@ class Sync(msgspec.Struct, frozen=True):
 
 Change = Write | Cut | Name | Unname | Move
 Step = Change | Sync
-_OF_CONTENT: Final = (Write, Cut)
+_CONTENT_CHANGES: Final = (Write, Cut)
 Before = Callable[[str, Path], None]
 """Called with the name and path of a call before it happens. It may raise `OSError`, or end the
 process with another exception."""
@@ -287,7 +287,8 @@ class SimDisk:
         other._next_node = first
         source = self.visible
         renumbered = {ROOT: ROOT}
-        for node in sorted(node for names in source.names.values() for node in names.values()):
+        named_nodes = [node for names in source.names.values() for node in names.values()]
+        for node in sorted(named_nodes):
             renumbered[node] = other.new_node(is_directory=node in source.names)
         other.visible.contents = {
             renumbered[node]: bytes(content) for node, content in source.contents.items() if node in renumbered
@@ -370,7 +371,7 @@ class SimFiles(Files):
         self.before = before
         self._dice = dice
         self._wall_ms = wall_ms
-        self._kills = disk.kills
+        self._kills_at_start = disk.kills
         self._open: dict[int, tuple[int, Path]] = {}
         self._descriptors = descriptors
         self._next_descriptor = 3
@@ -394,9 +395,12 @@ class SimFiles(Files):
         node = self.disk.find(path)
         if node is None and create:
             node = self._create(path, is_directory=False)
-        if node is None or node in self.disk.visible.names:
+        if node is None:
             self._release(descriptor)
-            raise _error(errno.ENOENT if node is None else errno.EISDIR, path)
+            raise _error(errno.ENOENT, path)
+        if node in self.disk.visible.names:
+            self._release(descriptor)
+            raise _error(errno.EISDIR, path)
         self._open[descriptor] = node, path
         return descriptor
 
@@ -495,7 +499,9 @@ class SimFiles(Files):
 
     def owner_and_mode(self, path: Path) -> tuple[int, int]:
         is_directory = self._existing(path) in self.disk.visible.names
-        return os.geteuid(), (stat.S_IFDIR | DIRECTORY_MODE if is_directory else stat.S_IFREG | 0o600)
+        if is_directory:
+            return os.geteuid(), stat.S_IFDIR | DIRECTORY_MODE
+        return os.geteuid(), stat.S_IFREG | 0o600
 
     def free_bytes(self, path: Path) -> int:  # noqa: ARG002 (one disk for all)
         capacity = self.disk.capacity_bytes
@@ -519,18 +525,21 @@ class SimFiles(Files):
 
     def _call(self, name: str, path: Path) -> None:
         """Begin a disk call: fail if this process has ended, and let the `before` hook act."""
-        if self._kills != self.disk.kills:
+        if not self._is_process_alive():
             raise _error(errno.EBADF, path)
         if self.before is not None:
             self.before(name, path)
 
+    def _is_process_alive(self) -> bool:
+        return self._kills_at_start == self.disk.kills
+
     def _sync(self, name: str, node: int, path: Path) -> None:
+        """Sync a file or directory. If the call fails in a process that lives on, a file loses its unsynced changes."""
         try:
             self._call(name, path)
         except OSError:
-            is_alive = self._kills == self.disk.kills
             is_file = node in self.disk.visible.contents
-            if is_alive and is_file:
+            if self._is_process_alive() and is_file:
                 self.disk.forget(node)
             raise
         self.disk.sync(node)
@@ -583,11 +592,11 @@ def crash_states(journal: Sequence[Step], start: SimDisk | None = None) -> Itera
         start: The disk when the journal began. None means an empty disk.
     """
     disk = SimDisk() if start is None else start.copy()
-    for done in range(len(journal) + 1):
-        if done:
-            disk.repeat(journal[done - 1])
+    for steps_done in range(len(journal) + 1):
+        if steps_done:
+            disk.repeat(journal[steps_done - 1])
         for what, state in power_losses(disk):
-            yield done, what, state
+            yield steps_done, what, state
 
 
 class Loss(msgspec.Struct, frozen=True):
@@ -618,6 +627,13 @@ class Loss(msgspec.Struct, frozen=True):
         return state
 
 
+class _Layout(NamedTuple):
+    """The paths that are reachable in a tree: a hash of them all, and the node of each."""
+
+    paths_hash: int
+    nodes: list[int]
+
+
 def power_losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) -> Iterator[tuple[str, SimDisk]]:
     """Yield each of `losses` as (what was lost, the disk at the next start)."""
     for loss in losses(disk, is_due):
@@ -631,34 +647,36 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
         is_due: Gets the number of each possible loss, from 0, and returns False to skip that loss.
             Loss 0 loses nothing, and loss 1 loses everything.
     """
-    durable = disk.durable.freeze()
+    durable_contents = disk.durable.freeze()
     # Losses that keep the same changes of names have the same paths, so each layout is computed once.
-    layouts: dict[tuple[Change, ...], tuple[int, list[int]]] = {}
+    layouts: dict[tuple[Change, ...], _Layout] = {}
     yielded_keys: set[int] = set()
     for number, (what, kept) in enumerate(_survivors(disk.pending)):
         if not is_due(number):
             continue
-        files, name_changes = _with_changes(durable, kept)
+        name_changes = tuple(_name_changes(kept))
         if name_changes not in layouts:
             layouts[name_changes] = _layout(disk.durable, name_changes)
-        layout, nodes = layouts[name_changes]
-        contents = tuple(map(files.get, nodes))
-        key = hash((layout, contents))
+        layout = layouts[name_changes]
+        contents_by_node = _contents_after(durable_contents, kept)
+        contents = tuple(map(contents_by_node.get, layout.nodes))
+        key = hash((layout.paths_hash, contents))
         if key not in yielded_keys:
             yielded_keys.add(key)
-            yield Loss(what, disk, kept, layout, nodes, contents, key)
+            yield Loss(what, disk, kept, layout.paths_hash, layout.nodes, contents, key)
 
 
-def _with_changes(contents: dict[int, bytes], changes: list[Change]) -> tuple[dict[int, bytes], tuple[Change, ...]]:
-    """Return a copy of `contents` with the writes and cuts applied, and the remaining changes, which are of names."""
-    files = contents.copy()
-    name_changes: tuple[Change, ...] = ()
+def _name_changes(changes: list[Change]) -> list[Change]:
+    return [change for change in changes if not isinstance(change, _CONTENT_CHANGES)]
+
+
+def _contents_after(contents: dict[int, bytes], changes: list[Change]) -> dict[int, bytes]:
+    """Return a copy of `contents` with the writes and cuts among `changes` applied."""
+    contents = contents.copy()
     for change in changes:
-        if isinstance(change, _OF_CONTENT):
-            files[change.node] = _changed(files[change.node], change)
-        else:
-            name_changes += (change,)
-    return files, name_changes
+        if isinstance(change, _CONTENT_CHANGES):
+            contents[change.node] = _changed(contents[change.node], change)
+    return contents
 
 
 @lru_cache(maxsize=512)
@@ -668,57 +686,80 @@ def _changed(content: bytes, change: Write | Cut) -> bytes:
     """
     if isinstance(change, Cut):
         return content[: change.size].ljust(change.size, b"\0")
-    return content[: change.offset].ljust(change.offset, b"\0") + change.data + content[change.offset + len(change.data) :]
+    head = content[: change.offset].ljust(change.offset, b"\0")
+    tail = content[change.offset + len(change.data) :]
+    return head + change.data + tail
 
 
-def _layout(tree: Tree, name_changes: Sequence[Change]) -> tuple[int, list[int]]:
-    """Return a hash of the paths that are reachable after changes of names, and their nodes."""
+def _layout(tree: Tree, name_changes: Sequence[Change]) -> _Layout:
+    """Return the layout that the tree would have after `name_changes`.
+
+    The hash covers each directory's position in the search and its names. It leaves out the node
+    numbers, so that trees with the same paths have the same hash.
+    """
     if name_changes:
         tree = tree.copy()
         for change in name_changes:
             tree.apply(change)
     nodes = [ROOT]
     listings = []
-    for at, node in enumerate(nodes):  # the list grows during the loop, which makes the search breadth first
+    for position, node in enumerate(nodes):  # the list grows during the loop, which makes the search breadth first
         if node in tree.names:
             names = sorted(tree.names[node])
-            listings.append((at, *names))
+            listings.append((position, *names))
             nodes.extend([tree.names[node][name] for name in names])
-    return hash(tuple(listings)), nodes
+    return _Layout(hash(tuple(listings)), nodes)
 
 
 def _survivors(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
-    """Yield sets of unsynced changes that a crash may leave."""
-    count = len(pending)
+    """Yield the sets of unsynced changes that a crash may leave, each with a description."""
     yield "nothing lost", pending
-    if not count:
+    if not pending:
         return
     yield "all unsynced lost", []
-    if count <= _EVERY_SUBSET_UPTO:
-        for bits in range(1, 2**count - 1):
-            yield f"changes {bits:0{count}b} of {count}", [change for at, change in enumerate(pending) if bits >> at & 1]
+    if len(pending) <= _EVERY_SUBSET_UPTO:
+        yield from _every_subset(pending)
+    yield from _selected_subsets(pending)
+    yield "data without names", [change for change in pending if isinstance(change, _CONTENT_CHANGES)]
+    yield "names without data", _name_changes(pending)
+    yield "sizes without content", [_without_content(change) for change in pending]
+    yield from _with_one_torn_write(pending)
+
+
+def _every_subset(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
+    """Yield every subset of the changes, except none and all. Bit n of the mask keeps change n."""
+    count = len(pending)
+    for mask in range(1, 2**count - 1):
+        kept = [change for number, change in enumerate(pending) if mask & (1 << number)]
+        yield f"changes {mask:0{count}b} of {count}", kept
+
+
+def _selected_subsets(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
+    """Yield the prefixes of the changes, and the subsets that lose or keep a single change."""
+    count = len(pending)
     for number in range(1, count):
         yield f"only the first {number} of {count}", pending[:number]
     for number in range(count):
         yield f"all but change {number}", pending[:number] + pending[number + 1 :]
         yield f"only change {number}", [pending[number]]
-    data: list[Change] = [change for change in pending if isinstance(change, _OF_CONTENT)]
-    yield "data without names", data
-    yield "names without data", [change for change in pending if not isinstance(change, _OF_CONTENT)]
-    yield "sizes without content", [_emptied(change) for change in pending]
+
+
+def _with_one_torn_write(pending: list[Change]) -> Iterator[tuple[str, list[Change]]]:
+    """Yield sets of changes in which one write has reached the disk only in part."""
     for number, change in enumerate(pending):
-        if isinstance(change, Write):
-            earlier = pending[:number]
-            later = pending[number + 1 :]
-            for at in _tears(change):
-                head, tail = _torn(change, at)
-                yield f"change {number} torn: its first {at} bytes", [*earlier, head]
-                yield f"only the first {at} bytes of change {number}", [head]
-                yield f"change {number} torn: its first {at} bytes, and all later ones", [*earlier, head, *later]
-                yield f"change {number} torn: without its first {at} bytes", [*earlier, tail, *later]
+        if not isinstance(change, Write):
+            continue
+        earlier = pending[:number]
+        later = pending[number + 1 :]
+        for length in _tear_lengths(change):
+            head, tail = _torn(change, length)
+            yield f"change {number} torn: its first {length} bytes", [*earlier, head]
+            yield f"only the first {length} bytes of change {number}", [head]
+            yield f"change {number} torn: its first {length} bytes, and all later ones", [*earlier, head, *later]
+            yield f"change {number} torn: without its first {length} bytes", [*earlier, tail, *later]
 
 
-def _tears(write: Write) -> range:
+def _tear_lengths(write: Write) -> range:
     """Return the lengths after which a write can be torn, which are the places where the write
     crosses the end of a sector.
     """
@@ -726,13 +767,15 @@ def _tears(write: Write) -> range:
     return range(first, len(write.data), SECTOR_BYTES)
 
 
-def _torn(write: Write, at: int) -> tuple[Write, Write]:
-    head = Write(write.node, write.offset, write.data[:at])
-    return head, Write(write.node, write.offset + at, write.data[at:])
+def _torn(write: Write, length: int) -> tuple[Write, Write]:
+    """Split a write after `length` bytes."""
+    head = Write(write.node, write.offset, write.data[:length])
+    tail = Write(write.node, write.offset + length, write.data[length:])
+    return head, tail
 
 
-def _emptied(change: Change) -> Change:
-    """Return the same change of size, without the bytes."""
+def _without_content(change: Change) -> Change:
+    """Turn a write into one that only extends the file with zeros to where the write ends. Leave other changes."""
     if isinstance(change, Write):
         return Write(change.node, change.offset + len(change.data), b"")
     return change
@@ -740,7 +783,7 @@ def _emptied(change: Change) -> Change:
 
 def _is_synced_with(change: Change, node: int) -> bool:
     """Return whether a sync of `node` makes `change` durable."""
-    if isinstance(change, _OF_CONTENT):
+    if isinstance(change, _CONTENT_CHANGES):
         return change.node == node
     if isinstance(change, Move):
         return node in {change.directory, change.target_directory}

@@ -1,7 +1,6 @@
-"""Describes events and commands of a node in the terms of the Raft paper, for readers of a failed
-run.
+"""Describes the faults, messages, events and commands of a failed run in the terms of the Raft paper.
 
-    T4.17    entry 17, of term 4
+`T4` stands for term 4, and `T4.17` for entry 17, which is of term 4.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from raft_engine.kv.commands import Command as KvCommand
 from raft_engine.testing.sim.faults import Happened, Part
 from raft_engine.testing.sim.node import Booted, Died, MadeDurable, Notice, SimNode, Wiped
 from raft_engine.types.entry import Entry
-from raft_engine.types.ids import PeerId
+from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import (
     AppendRequest,
@@ -74,13 +73,24 @@ _WIPES = {
 
 def fault(happened: Happened) -> str:
     """Return a description of a fault, with nodes by number and blocked links as arrows."""
-    return f"{happened.kind.replace('_', ' ')}: {''.join(map(_part, happened.parts))}"
+    kind = happened.kind.replace("_", " ")
+    details = "".join(map(_part, happened.parts))
+    return f"{kind}: {details}"
 
 
 def _part(part: Part) -> str:
     if isinstance(part, list):
-        return ", ".join(f"{one[0]}->{one[1]}" if isinstance(one, tuple) else str(one) for one in part)
-    return f"node {part.node_id}" if isinstance(part, PeerId) else str(part)
+        return ", ".join(_node_or_link(item) for item in part)
+    if isinstance(part, PeerId):
+        return f"node {part.node_id}"
+    return str(part)
+
+
+def _node_or_link(item: NodeId | tuple[NodeId, NodeId]) -> str:
+    if isinstance(item, tuple):
+        sender, receiver = item
+        return f"{sender}->{receiver}"
+    return str(item)
 
 
 def message(sent: Message) -> str:
@@ -219,9 +229,12 @@ def _write(data: bytes) -> str:
     command = decode_command(data)
     if not isinstance(command, KvCommand):
         return f"write {len(data)} bytes"
-    first = command.operations[0]
-    key = first.key.decode(errors="replace")
-    return f"write {key}={(first.value or b'').decode(errors='replace')}" if first.kind == PUT else f"delete {key}"
+    operation = command.operations[0]
+    key = operation.key.decode(errors="replace")
+    if operation.kind != PUT:
+        return f"delete {key}"
+    value = (operation.value or b"").decode(errors="replace")
+    return f"write {key}={value}"
 
 
 def _range(entries: Sequence[Entry]) -> str:

@@ -76,26 +76,40 @@ class Checks:
     def log_changes(self, node: SimNode, command: LogCommand) -> None:
         """Check a change of the log that the core asks for. `node.view` is the log before the change."""
         if isinstance(command, AppendEntries):
-            previous = node.view.last.term
-            for entry in command.entries:
-                record, term_before = self._entries.setdefault((entry.index, entry.term), (entry.record, previous))
-                assert record == entry.record, f"log matching: {node.me} appends another {entry}"
-                assert term_before == previous, (
-                    f"log matching: {entry} follows an entry of term {previous} on {node.me}, of {term_before} elsewhere"
-                )
-                previous = entry.term
+            self._check_log_matching(node, command.entries)
         elif isinstance(command, TruncateLog):
-            start_number, seen = self._seen.get(node, (0, None))
-            if seen is not None and start_number == node.start_number:
-                assert command.after >= seen.committed, (
-                    f"committed is for ever: {node.me} cuts its log after {command.after}, but {seen.committed} was committed"
-                )
+            self._check_truncation(node, command.after)
         elif isinstance(command, ResetLog):
-            index = command.upto.index
-            if index <= len(self.committed):
-                assert self.committed[index - 1].log_id == command.upto, (
-                    f"committed is for ever: {node.me} resets its log after {command.upto}"
-                )
+            self._check_reset(node, command.upto)
+
+    def _check_log_matching(self, node: SimNode, entries: Sequence[Entry]) -> None:
+        """Check that each entry, and the term before it, is the same as when any node first appended it."""
+        term_before = node.view.last.term
+        for entry in entries:
+            record_elsewhere, term_before_elsewhere = self._entries.setdefault(
+                (entry.index, entry.term), (entry.record, term_before)
+            )
+            assert record_elsewhere == entry.record, f"log matching: {node.me} appends another {entry}"
+            assert term_before_elsewhere == term_before, (
+                f"log matching: {entry} follows an entry of term {term_before} on {node.me}, "
+                f"of {term_before_elsewhere} elsewhere"
+            )
+            term_before = entry.term
+
+    def _check_truncation(self, node: SimNode, after: int) -> None:
+        """Check that the node removes no entry that it knows to be committed."""
+        seen = self._seen_since_start(node)
+        if seen is not None:
+            assert after >= seen.committed, (
+                f"committed is for ever: {node.me} cuts its log after {after}, but {seen.committed} was committed"
+            )
+
+    def _check_reset(self, node: SimNode, upto: LogId) -> None:
+        """Check that the log continues after the committed entry of that index, if that entry is recorded."""
+        if upto.index <= len(self.committed):
+            assert self.committed[upto.index - 1].log_id == upto, (
+                f"committed is for ever: {node.me} resets its log after {upto}"
+            )
 
     def recovered(self, node: SimNode, found: DiskImage) -> None:
         """Check the data of a node that has started. All durable data must exist, except what was
@@ -107,7 +121,8 @@ class Checks:
             f"durability: {node.me} has forgotten its vote: {promised.hard_state.vote} was durable, "
             f"{found.hard_state.vote} is there"
         )
-        assert found.purged.index >= promised.purged.index or upto == 0, (
+        may_be_reset = upto == 0
+        assert found.purged.index >= promised.purged.index or may_be_reset, (
             f"durability: {node.me} has entries again that were purged"
         )
         assert found.last.index >= upto, (
@@ -148,72 +163,102 @@ class Checks:
         state = engine.state
         snapshot = state.snapshot.last_log_id
         now = _Seen(state.vote.term, state.committed, state.applied.index, state.log.purged.index, snapshot.index)
-        start_number, before = self._seen.get(node, (0, now))
-        is_same_run = start_number == node.start_number
-        if not is_same_run:
-            before = now  # values may go back at a start, so there is nothing to compare them with
+        before = self._seen_since_start(node)
+        if before is None:
+            self._check_after_start(node, engine, now)
+        else:
+            self._check_progress(node, engine, before, now)
+
+    def _seen_since_start(self, node: SimNode) -> _Seen | None:
+        """Return the node's values at the last check, or None if its present process has not been checked."""
+        start_number, seen = self._seen.get(node, (0, None))
+        return seen if start_number == node.start_number else None
+
+    def _check_after_start(self, node: SimNode, engine: Engine, now: _Seen) -> None:
+        """Check a process for the first time. Its values may be lower than those of the node's previous process."""
+        self._seen[node] = (node.start_number, now)
+        if engine.state.leader is not None:
+            self._check_leader(node, engine, engine.state.leader, now.committed)
+        self._record_committed(node, engine)
+        upto = min(now.committed, len(self.committed))
+        self._compare_committed(node, upto - 3, upto)  # the last three entries serve as a sample
+
+    def _check_progress(self, node: SimNode, engine: Engine, before: _Seen, now: _Seen) -> None:
+        """Check what a process has done since its last check."""
         if before != now:
             for name, old, new in zip(_Seen._fields, before, now, strict=True):
                 assert new >= old, f"nothing goes back: {name} of {node.me} went back from {old} to {new}"
         self._seen[node] = (node.start_number, now)
-        if state.leader is not None:
-            self._check_leader(node, engine, state.leader, before.committed)
-        if is_same_run and now.committed == before.committed:
-            return
-        self._record_committed(node, engine)
-        upto = min(state.committed, len(self.committed))
-        # Compare the entries that the node has newly committed. After a start, the last three serve as a sample.
-        since = before.committed if is_same_run else upto - 3
-        self._compare_committed(node, since, upto)
+        if engine.state.leader is not None:
+            self._check_leader(node, engine, engine.state.leader, before.committed)
+        if now.committed > before.committed:
+            self._record_committed(node, engine)
+            self._compare_committed(node, before.committed, min(now.committed, len(self.committed)))
 
     def _compare_committed(self, node: SimNode, since: int, upto: int) -> None:
         """Check that the node's entries after `since` and up to `upto` are the committed ones, unless they are purged."""
         purged = node.view.purged.index
         for entry in node.view.read(max(since, purged), max(upto, purged)):
-            known = self.committed[entry.index - 1]
-            assert known.record == entry.record, f"committed is for ever: {node.me} committed {entry}, others {known}"
+            recorded = self.committed[entry.index - 1]
+            assert recorded.record == entry.record, f"committed is for ever: {node.me} committed {entry}, others {recorded}"
 
     def _check_leader(self, node: SimNode, engine: Engine, leader: LeaderState, committed_before: int) -> None:
+        """Check the guarantees that concern a leader."""
         state = engine.state
-        mine = (node.me, node.start_number)
-        known = self.leaders.setdefault(state.vote.term, mine)
-        assert known == mine, f"election safety: term {state.vote.term} has two leaders: (node, start) {known} and {mine}"
+        term = state.vote.term
+        self._check_election_safety(node, term)
         # Only the configurations that this leader has appended itself, and not committed yet, are counted.
         since = max(state.committed, leader.first_index - 1)
         uncommitted = sum(stored.log_id.index > since for stored in state.memberships)
         assert uncommitted <= 1, f"one configuration at a time: {node.me} has begun {uncommitted} configurations at once"
         is_newly_elected = state.log.last.index == leader.first_index
-        if is_newly_elected and self.committed:
-            last = self.committed[-1]
-            assert last.term >= state.vote.term or node.view.holds(last.log_id), (
-                f"leader completeness: {node.me} leads term {state.vote.term} without committed {last}"
-            )
+        if is_newly_elected:
+            self._check_leader_completeness(node, term)
         has_just_committed = state.committed > max(committed_before, state.snapshot.last_log_id.index)
         if has_just_committed:
+            # A leader must not commit an entry of an earlier term by counting its copies (paper 5.4.2).
             assert state.committed >= leader.first_index, (
-                f"commit by counting: {node.me} of term {state.vote.term} commits {state.log.at(state.committed)}"
+                f"commit by counting: {node.me} of term {term} commits {state.log.at(state.committed)}"
             )
-            self._check_leases(node, state.vote.term)
+            self._check_leases(node, term)
 
-    def _check_leases(self, winner: SimNode, term: int) -> None:
-        """Check the leases after a leader has committed an entry. No earlier leader may still trust
-        its lease.
+    def _check_election_safety(self, node: SimNode, term: int) -> None:
+        """Check that no other process has led the term."""
+        process = (node.me, node.start_number)
+        first_leader = self.leaders.setdefault(term, process)
+        assert first_leader == process, (
+            f"election safety: term {term} has two leaders: (node, start) {first_leader} and {process}"
+        )
+
+    def _check_leader_completeness(self, node: SimNode, term: int) -> None:
+        """Check that a new leader holds the last committed entry, if that entry is of an earlier term."""
+        if not self.committed:
+            return
+        last_committed = self.committed[-1]
+        if last_committed.term < term:
+            assert node.view.holds(last_committed.log_id), (
+                f"leader completeness: {node.me} leads term {term} without committed {last_committed}"
+            )
+
+    def _check_leases(self, committer: SimNode, term: int) -> None:
+        """Check the leases after the leader of `term` has committed an entry. No earlier leader may
+        still trust its lease.
         """
-        simulation = self._simulation
-        for other in simulation.nodes.values():
-            engine = other.engine
-            if other is winner or engine is None or engine.state.leader is None or engine.state.vote.term >= term:
+        for other in self._simulation.nodes.values():
+            if other is committer or other.engine is None:
                 continue
-            state = engine.state
-            leader = engine.state.leader
+            state = other.engine.state
+            leader = state.leader
+            if leader is None or state.vote.term >= term:
+                continue
             has_lease = leader.transfer is None and not leader.lease_given_up and state.committed >= leader.first_index
-            if not has_lease or simulation.lease_is_void():
+            if not has_lease or self._simulation.lease_is_void():
                 continue
             clock = other.clock()
-            until = quorum_acked_at(leader, clock) + state.config.leader_lease_ms * (1 - CLOCK_DRIFT)
-            assert clock >= until, (
-                f"lease exclusivity: {other.me} of term {state.vote.term} would serve reads for {until - clock:.1f} ms more, "
-                f"{winner.me} of term {term} has committed"
+            lease_end = quorum_acked_at(leader, clock) + state.config.leader_lease_ms * (1 - CLOCK_DRIFT)
+            assert clock >= lease_end, (
+                f"lease exclusivity: {other.me} of term {state.vote.term} would serve reads "
+                f"for {lease_end - clock:.1f} ms more, {committer.me} of term {term} has committed"
             )
 
     def _record_committed(self, node: SimNode, engine: Engine) -> None:
@@ -236,22 +281,27 @@ class Checks:
         may commit an entry by the previous configuration and begin a new one in the same event.
         """
         voters = {peer for membership in memberships for peer in membership.voters()}
-        holders: set[PeerId] = set()
-        for other in self._simulation.nodes.values():
-            if other.me not in voters or not other.durable.holds(entry.log_id):
-                continue
-            is_unreadable = entry.index <= other.durable.purged.index or other.is_rotten
-            assert is_unreadable or other.holds_on_disk(entry), (
-                f"commit on quorum: {other.me} says that {entry} is durable, its disk does not hold it"
-            )
-            holders.add(other.me)
-        # An acknowledgement from before the directory was lost counts: that incarnation votes for
-        # no node any more.
-        holders |= {me for me, disk in self.lost if me in voters and disk.holds(entry.log_id)}
+        holders = self._holders_of(entry, voters)
         assert any(has_quorum(membership.configs, holders) for membership in memberships), (
             f"commit on quorum: {entry} is committed with durable copies on {sorted(peer.node_id for peer in holders)} only, "
             f"of {memberships}"
         )
+
+    def _holders_of(self, entry: Entry, voters: set[PeerId]) -> set[PeerId]:
+        """Return the voters that have made the entry durable, and check that their disks hold its bytes."""
+        holders: set[PeerId] = set()
+        for node in self._simulation.nodes.values():
+            if node.me not in voters or not node.durable.holds(entry.log_id):
+                continue
+            is_unreadable = entry.index <= node.durable.purged.index or node.is_rotten
+            assert is_unreadable or node.holds_on_disk(entry), (
+                f"commit on quorum: {node.me} says that {entry} is durable, its disk does not hold it"
+            )
+            holders.add(node.me)
+        # An acknowledgement from before the directory was lost counts: that incarnation votes for
+        # no node any more.
+        former_holders = {peer for peer, disk in self.lost if peer in voters and disk.holds(entry.log_id)}
+        return holders | former_holders
 
     def _check_next_configuration(self, entry: Entry) -> None:
         """Check that a committed configuration follows from the previous one, and remember it."""
@@ -274,16 +324,16 @@ class Checks:
 
     def applied(self, node: SimNode, entries: Sequence[Entry], results: Sequence[object]) -> None:
         """Record the result of each entry that is applied for the first time, and compare the others."""
-        known = self._applied
         for entry, result in zip(entries, results, strict=True):
-            if entry.index > len(known):
-                assert entry.index == len(known) + 1, (
+            if entry.index > len(self._applied):
+                assert entry.index == len(self._applied) + 1, (
                     f"state machine safety: {node.me} applies {entry}, no node applied the previous one"
                 )
-                known.append((entry.record, result))
+                self._applied.append((entry.record, result))
             else:
-                assert known[entry.index - 1] == (entry.record, result), (
-                    f"state machine safety: {node.me} applied {entry} with {result}, others {known[entry.index - 1][1]}"
+                first_record, first_result = self._applied[entry.index - 1]
+                assert (first_record, first_result) == (entry.record, result), (
+                    f"state machine safety: {node.me} applied {entry} with {result}, others {first_result}"
                 )
 
     def writes(self) -> Iterator[tuple[int, bytes, bytes | None]]:
@@ -298,5 +348,5 @@ class Checks:
     def state_at(self, node: SimNode, machine: CheckedMachine) -> None:
         """Compare whole states where snapshots were built or installed."""
         content = machine.content()
-        known = self._states.setdefault(machine.last_applied.index, content)
-        assert known == content, f"state machine safety: {node.me} has another state at {machine.last_applied}"
+        first_content = self._states.setdefault(machine.last_applied.index, content)
+        assert first_content == content, f"state machine safety: {node.me} has another state at {machine.last_applied}"
