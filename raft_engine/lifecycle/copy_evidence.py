@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from raft_engine.common.threads import in_thread
-from raft_engine.core.copy_confirmation import judge, voters_to_ask
+from raft_engine.core.copy_confirmation import Known, judge, voters_to_ask
 from raft_engine.errors import RaftError
 from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.address_file import read_moved
@@ -27,7 +27,7 @@ from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, Recollec
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.log_id import BEFORE_LOG, LogId
-from raft_engine.types.membership import StoredMembership
+from raft_engine.types.membership import NodeAddress, StoredMembership
 
 
 class OtherDirectory(msgspec.Struct, frozen=True):
@@ -74,38 +74,20 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
         StorageFailed: The disk failed.
         OSError: A system call failed.
     """
-    newest, last = await in_thread(_end_of_log, path, identity)
+    membership, last = await in_thread(_end_of_log, path, identity)
     moved = await in_thread(read_moved, path, Files())
     me = PeerId(identity.node_id, identity.incarnation)
-    addresses = {known.node_id: known.address for known in identity.known if known.address}
-    # Each further source overrides the earlier ones.
-    addresses.update(_addresses(newest))
-    addresses.update({node_id: address.raft for node_id, address in moved.items()})
-    request = BootstrapQuery(identity.cluster, me)
+    stored_addresses = _stored_addresses(identity, membership, moved)
+    query = BootstrapQuery(identity.cluster, me)
+    # The files do not say which configuration is committed, so the newest one also stands for the committed one.
+    configurations = (membership, membership)
 
-    async def reply_of(node_id: NodeId) -> BootstrapReply | None:
-        if node_id in addresses:
-            with suppress(RaftError, OSError):
-                return await ask(addresses[node_id], request)
-        return None
-
-    asking_own_address = asyncio.create_task(reply_of(me.node_id))
-    configurations = (newest, newest)  # the committed and the newest one, which the files do not tell apart
-    answers: dict[PeerId, Recollection] = {}
-    asked: set[PeerId] = set()
-    # An answer may name voters that the directory does not know. They are asked in the next round.
-    while unasked := voters_to_ask(me, configurations, answers) - asked:
-        asked |= unasked
-        replies = await asyncio.gather(*(reply_of(peer.node_id) for peer in unasked))
-        for peer, reply in zip(unasked, replies, strict=True):
-            # A reply from another node or incarnation at that address is ignored.
-            if reply is not None and reply.recollection is not None and (reply.node_id, reply.incarnation) == peer:
-                answers[peer] = reply.recollection
-        for answer in answers.values():
-            addresses |= _addresses(answer.membership)
-
+    asking_own_address = asyncio.create_task(_reply_at(stored_addresses.get(me.node_id), query, ask))
+    answers = await _ask_voters(me, configurations, stored_addresses, query, ask)
     at_own_address = await asking_own_address
+
     is_running = at_own_address is not None and at_own_address.node_id == me.node_id
+    addresses = stored_addresses | _reported_addresses(answers)
     silent = voters_to_ask(me, configurations, answers) - answers.keys()
     outdated = ""
     if identity.boots:
@@ -119,8 +101,56 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
         runs_at=addresses[me.node_id] if is_running else "",
         outdated=outdated,
         beside=tuple(await in_thread(_beside, path, identity)),
-        knows_members=not newest.membership.is_empty,
+        knows_members=not membership.membership.is_empty,
     )
+
+
+async def _ask_voters(
+    me: PeerId, configurations: Known, stored_addresses: dict[NodeId, str], query: BootstrapQuery, ask: Ask
+) -> dict[PeerId, Recollection]:
+    """Return what each voter that answers knows about this node.
+
+    An answer may name voters that the directory does not know. They are asked in the next round.
+    """
+    answers: dict[PeerId, Recollection] = {}
+    asked: set[PeerId] = set()
+    while unasked := voters_to_ask(me, configurations, answers) - asked:
+        asked |= unasked
+        addresses = stored_addresses | _reported_addresses(answers)
+        replies = await asyncio.gather(*(_reply_at(addresses.get(peer.node_id), query, ask) for peer in unasked))
+        for peer, reply in zip(unasked, replies, strict=True):
+            if reply is None or reply.recollection is None:
+                continue
+            if PeerId(reply.node_id, reply.incarnation) == peer:  # another node or incarnation may have that address
+                answers[peer] = reply.recollection
+    return answers
+
+
+async def _reply_at(address: str | None, query: BootstrapQuery, ask: Ask) -> BootstrapReply | None:
+    """Return the reply of the node at a raft address, or None if the address is unknown or the request fails."""
+    if address is None:
+        return None
+    with suppress(RaftError, OSError):
+        return await ask(address, query)
+    return None
+
+
+def _stored_addresses(
+    identity: Identity, membership: StoredMembership, moved: Mapping[NodeId, NodeAddress]
+) -> dict[NodeId, str]:
+    """Return the raft addresses that the directory names. Each argument overrides the ones before it."""
+    addresses = {peer.node_id: peer.address for peer in identity.known if peer.address}
+    addresses |= _addresses(membership)
+    addresses |= {node_id: address.raft for node_id, address in moved.items()}
+    return addresses
+
+
+def _reported_addresses(answers: Mapping[PeerId, Recollection]) -> dict[NodeId, str]:
+    """Return the raft addresses that the answers name. A later answer overrides an earlier one."""
+    addresses: dict[NodeId, str] = {}
+    for answer in answers.values():
+        addresses |= _addresses(answer.membership)
+    return addresses
 
 
 def _addresses(stored: StoredMembership) -> dict[NodeId, str]:
@@ -143,6 +173,7 @@ def _end_of_log(path: Path, identity: Identity) -> tuple[StoredMembership, LogId
 
 
 def _beside(path: Path, identity: Identity) -> list[OtherDirectory]:
+    """Return the nearby directories of the same incarnation, as far as they are readable."""
     found = []
     for other in directories_beside(path, identity.cluster, identity.node_id):
         with suppress(RaftError, OSError):

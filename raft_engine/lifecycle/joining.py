@@ -40,9 +40,14 @@ def members_of(cluster_id: str, directory: Path, identity: Identity | None, tls:
         return None
     asker = PeerId(identity.node_id, identity.incarnation)
     replies = _ask(identity.cluster, asker, sorted(_known_addresses(directory, identity)), tls)
-    of_cluster = [reply for reply in replies if isinstance(reply, BootstrapReply) and reply.cluster_id == cluster_id]
-    found = [reply.recollection.committed_membership for reply in of_cluster if reply.recollection is not None]
-    return max(found, key=lambda stored: stored.log_id).membership if found else None
+    committed = [
+        reply.recollection.committed_membership
+        for reply in replies
+        if isinstance(reply, BootstrapReply) and reply.cluster_id == cluster_id and reply.recollection is not None
+    ]
+    if not committed:
+        return None
+    return max(committed, key=lambda stored: stored.log_id).membership
 
 
 def refuse_second_cluster(site: Site, identity: Identity | None, members: Membership, tls: NodeTls) -> None:
@@ -56,16 +61,15 @@ def refuse_second_cluster(site: Site, identity: Identity | None, members: Member
         WouldLose: A running node has a member at that address, or something answers at a member's
             address and cannot be asked.
     """
-    own = site.address.raft
+    own_address = site.address.raft
     in_backup = {address.raft for address in members.nodes.values()}
-    is_rehearsal = own not in in_backup
+    is_rehearsal = own_address not in in_backup
     addresses: set[str] = set() if is_rehearsal else in_backup
-    if identity is None:
-        asker = PeerId(site.node_id, new_incarnation(Files()))
-    else:
-        asker = PeerId(site.node_id, identity.incarnation)
+    if identity is not None:
         addresses |= _known_addresses(site.directory, identity)
-    for reply in _ask(site.cluster, asker, sorted(addresses - {own}), tls):
+    incarnation = new_incarnation(Files()) if identity is None else identity.incarnation
+    asker = PeerId(site.node_id, incarnation)
+    for reply in _ask(site.cluster, asker, sorted(addresses - {own_address}), tls):
         _check_reply(site, reply)
 
 
@@ -80,12 +84,15 @@ def _check_reply(site: Site, reply: BootstrapReply | TransportError) -> None:
             hint="stop all other nodes and any proxy at their raft addresses, or correct the TLS settings of this node",
         )
     recollection = reply.recollection
-    if recollection is None or recollection.copied == "fenced":
+    if recollection is None:  # the reply names no members
         return
-    own = site.address.raft
-    if any(address.raft == own for address in recollection.membership.membership.nodes.values()):
+    if recollection.copied == "fenced":  # the replying node is excluded from its cluster permanently
+        return
+    own_address = site.address.raft
+    member_addresses = {address.raft for address in recollection.membership.membership.nodes.values()}
+    if own_address in member_addresses:
         raise WouldLose(
-            f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own} as a member: "
+            f"node {reply.node_id} of cluster {reply.cluster_id[:8]} is still running, and lists {own_address} as a member: "
             "there would be two clusters; nothing was changed",
             path=str(site.directory),
             hint=Hint(
@@ -112,14 +119,14 @@ def _ask(cluster: str, asker: PeerId, addresses: Iterable[str], tls: NodeTls) ->
     """Ask the nodes in a separate thread, because the caller's thread may run an event loop."""
     query = BootstrapQuery(cluster, asker)
 
-    async def one(address: str) -> BootstrapReply | TransportError:
+    async def reply_at(address: str) -> BootstrapReply | TransportError:
         try:
             return await bootstrap_call(address, cluster, query, _WITHIN_S, tls)
         except TransportError as error:
             return error
 
-    async def each() -> list[BootstrapReply | TransportError]:
-        return await asyncio.gather(*map(one, addresses))
+    async def ask_all() -> list[BootstrapReply | TransportError]:
+        return await asyncio.gather(*map(reply_at, addresses))
 
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(asyncio.run, each()).result()
+        return thread.submit(asyncio.run, ask_all()).result()

@@ -24,13 +24,14 @@ Each row refuses only the state machines that cannot have left this evidence. A 
 suspicion could stop a whole cluster, because all its nodes have the same evidence.
 
 **Peers.** Nodes report their kind in handshakes as `machine_kind`, and refuse a peer of the other kind.
-The field is empty if the node may work with both, and is missing before version 0.5. With such a leader,
-an empty store or replicated class stops at the first data of the other kind. A custom state machine is
-not protected in that case.
+The field is empty if the node may work with both, and is missing before version 0.5. If the leader reports no
+kind, an empty store or replicated class stops at the first data of the other kind. A custom state machine
+is not protected in that case.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -76,15 +77,7 @@ class KindGuard:
         data_dir = self._data_dir
         is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
         self._is_unconfirmed = is_empty
-        if is_empty:
-            log_kind = kind.mark
-            # The first entry of a replicated class shows its kind. An earlier mark would keep the
-            # store from a log that the class has received by mistake.
-            write_mark(data_dir.path, _NO_MARK if kind is MachineKind.REPLICATED else kind.mark)
-        else:
-            log_kind = check_kind(data_dir.path, kind)
-            if log_kind == kind.mark:
-                write_mark(data_dir.path, kind.mark)
+        log_kind = _mark_empty_log(data_dir.path, kind) if is_empty else _check_and_mark_log(data_dir.path, kind)
         self.announced = _kind_to_announce(kind, log_kind)
 
     def why_refused(self, announced: str) -> str:
@@ -95,9 +88,12 @@ class KindGuard:
         """
         if announced == self.announced:
             self._is_unconfirmed = False
-        elif self.announced and announced in _WORDS:
-            return f"it runs {_WORDS[announced]}, not {_WORDS[self.announced]}; give every member the same state machine"
-        return ""
+            return ""
+        if not self.announced:  # this node may work with both kinds
+            return ""
+        if announced not in _WORDS:  # the peer reports no kind, or one that this version does not know
+            return ""
+        return f"it runs {_WORDS[announced]}, not {_WORDS[self.announced]}; give every member the same state machine"
 
     def on_bad_command(self) -> None:
         """Check the log when the store meets an entry that it cannot decode.
@@ -113,6 +109,24 @@ class KindGuard:
             write_mark(path, _NO_MARK)  # from now on, the contents decide
             check_kind(path, MachineKind.KEY_VALUE)  # raises the refusal that every later start gets too
         self._is_unconfirmed = False
+
+
+def _mark_empty_log(path: Path, kind: MachineKind) -> str:
+    """Claim an empty log for this state machine, and return the kind of the log.
+
+    A replicated class leaves the log unmarked, because its first entry shows its kind anyway. If the class
+    has joined a cluster of stores by mistake, a mark would make the store refuse the entries that it received.
+    """
+    write_mark(path, _NO_MARK if kind is MachineKind.REPLICATED else kind.mark)
+    return kind.mark
+
+
+def _check_and_mark_log(path: Path, kind: MachineKind) -> str:
+    """Return what `check_kind` finds in a log with data, and mark the log if it has this state machine's kind."""
+    log_kind = check_kind(path, kind)
+    if log_kind == kind.mark:
+        write_mark(path, kind.mark)
+    return log_kind
 
 
 def _kind_to_announce(kind: MachineKind, log_kind: str) -> str:
@@ -175,33 +189,49 @@ def _kind_without_mark(path: Path, data_format: str, served_class: str) -> str:
 def format_of_data(path: Path) -> str:
     """Return whose format the data in a directory has: `STORE_FORMAT`, `APPLICATION` or `DATABASE`.
 
-    A full snapshot decides. Otherwise one command of the store outweighs any number of other commands,
-    because the store skips those. Without such a command, a point (a snapshot without data) beside a
-    database gives `DATABASE`.
+    The first matching row decides. A *point* is a snapshot without data.
+
+        the newest snapshot is a full one            the format of that snapshot
+        the log has a command of the store           `STORE_FORMAT`
+        there is a point, beside a database          `DATABASE`
+        the log has other commands                   `APPLICATION`
 
     The result is "" if there is no data, or if the data is damaged; a start reports damage with its own advice.
     """
     with suppress(StorageError, OSError):
         snapshot = newest_snapshot(path)
-        has_point_and_database = False
-        if snapshot is not None:
-            meta, chunks = snapshot
-            if not meta.is_point:
-                # raftctl's own keys, which begin with `MARK`, may precede the state machine's data.
-                first = next((chunk for chunk in chunks if not chunk.startswith(MARK)), b"")
-                return STORE_FORMAT if begins_stream(first) else APPLICATION
-            has_point_and_database = _has_database(path)
-        has_other_commands = False
-        for entry in entries_in(path):
-            if entry.kind == EntryKind.NORMAL:
-                if isinstance(decode_command(entry.data), Command):
-                    return STORE_FORMAT
-                has_other_commands = True
-        if has_point_and_database:
+        if snapshot is None:
+            return _format_of_commands(path)
+        meta, chunks = snapshot
+        if not meta.is_point:
+            return _format_of_snapshot(chunks)
+        has_database = _has_database(path)
+        commands_format = _format_of_commands(path)
+        if has_database and commands_format != STORE_FORMAT:
             return DATABASE
-        if has_other_commands:
-            return APPLICATION
+        return commands_format
     return ""
+
+
+def _format_of_snapshot(chunks: Iterator[bytes]) -> str:
+    """Return `STORE_FORMAT` or `APPLICATION` for a full snapshot."""
+    # raftctl's own keys, which begin with `MARK`, may precede the state machine's data.
+    first = next((chunk for chunk in chunks if not chunk.startswith(MARK)), b"")
+    return STORE_FORMAT if begins_stream(first) else APPLICATION
+
+
+def _format_of_commands(path: Path) -> str:
+    """Return `STORE_FORMAT` or `APPLICATION` for the commands in the log, or "" if there are none.
+
+    One command of the store outweighs any number of other commands, because the store skips those.
+    """
+    has_other_commands = False
+    for entry in entries_in(path):
+        if entry.kind == EntryKind.NORMAL:
+            if isinstance(decode_command(entry.data), Command):
+                return STORE_FORMAT
+            has_other_commands = True
+    return APPLICATION if has_other_commands else ""
 
 
 def write_mark(path: Path, mark: str) -> None:

@@ -2,9 +2,13 @@
 engine.
 
 The engine is restarted when the cluster is formed (the log then has its first entry), after a wipe,
-at an operator's request, and after a failure of the disk that may pass. The directory stays locked
-meanwhile. The engine of a blank member is passive: it answers bootstrap requests, and follows a
+at an operator's request, and after a transient failure of the disk (`may_pass`). The directory stays
+locked meanwhile. The engine of a blank member is passive: it answers bootstrap requests, and follows a
 leader that adds the member.
+
+A member is *blank* until it takes part in a bootstrap or gets a log from a leader. It is *fenced* if it is
+excluded permanently, because its directory is an outdated copy or its cluster was replaced.
+
 Source: docs/internals/design.md; docs/rejoin.md.
 """
 
@@ -256,12 +260,12 @@ class Member:
         try:
             await self.start_raft()
         except RaftError as error:
-            reported = self._report_damage(error) if on_damage else error
+            damage = self._report_damage(error) if on_damage else None
             waits_for_rebuild = bool(self._cannot_start)  # `_report_damage` may have just set this alarm
             if not (waits_for_rebuild or may_pass(error)):
                 raise
             await self.stay_stopped()
-            self._note_failed_start(reported)
+            self._note_failed_start(error if damage is None else damage)
 
     async def stay_stopped(self) -> None:
         """Read the metrics of a member from its hard state, instead of starting its engine.
@@ -284,20 +288,22 @@ class Member:
         The attempt ends as soon as too few voters are left for an election, as when all nodes stop together.
         """
         raft = self.raft
-        pause_s = HAND_OVER_PAUSE_MIN_S
         if raft is None or not raft.is_leader:
             return
+        pause_s = HAND_OVER_PAUSE_MIN_S
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(raft.config.election_timeout_max_ms / 1000):
-                while raft.current_leader in {None, self.me.node_id}:
-                    membership = raft.metrics().membership.membership
-                    others = self._connected_peers() & membership.voters()
-                    if not (others and has_quorum(membership.configs, others | {self.me})):
-                        return
+                while raft.current_leader in {None, self.me.node_id} and self._can_elect_successor(raft):
                     with contextlib.suppress(RaftError):  # a transfer is under way, or no voter is ready yet
                         await raft.trigger.transfer_leader(wait_s=0)
                     await asyncio.sleep(pause_s)
                     pause_s = min(2 * pause_s, HAND_OVER_PAUSE_MAX_S)
+
+    def _can_elect_successor(self, raft: Raft) -> bool:
+        """Return whether another voter is connected, and the connected voters form a quorum with this node."""
+        membership = raft.metrics().membership.membership
+        connected_voters = self._connected_peers() & membership.voters()
+        return bool(connected_voters) and has_quorum(membership.configs, connected_voters | {self.me})
 
     async def stop_raft(self) -> None:
         """Stop the engine, if it runs, and answer every waiting caller."""
@@ -365,18 +371,19 @@ class Member:
         Raises:
             StorageFailed: The disk failed.
         """
-        names: list[str] = []
+        retired_to = ""
 
         def replace() -> None:
+            nonlocal retired_to
             old = self.identity
             path = self.data_dir.path
             files = Files()
             new = Identity(old.cluster, old.node_id, new_incarnation(files), cluster_id=old.cluster_id)
             self.data_dir.check_in_place()
-            names.append(join_cluster(path, new, files))
+            retired_to = join_cluster(path, new, files)
 
         await self.replace_data(replace)
-        return names[0]
+        return retired_to
 
     async def replace_data(self, replace: Callable[[], None]) -> None:
         """Stop the engine, run `replace` in a thread to replace the data, and start with the new
@@ -435,28 +442,31 @@ class Member:
             if not may_pass(error):
                 self._end_retries()
             is_first_start = self.last_metrics is None
-            if not is_first_start:  # the process keeps running, so its status has to show the damage
-                reported = self._report_damage(error)
-                if reported is not error:
-                    raise reported from error
-            raise
+            if is_first_start:  # the caller decides whether the process keeps running; see `start_or_stay`
+                raise
+            damage = self._report_damage(error)  # the process keeps running, so its status has to show the damage
+            if damage is None:
+                raise
+            raise damage from error
 
-    def _report_damage(self, error: RaftError) -> RaftError:
+    def _report_damage(self, error: RaftError) -> Damaged | None:
         """Set the alarm `cannot_start` if `error` is damage that only a rebuild of the node repairs.
 
-        Return a new error with the hint of that alarm, or else `error` itself.
+        Returns:
+            A copy of the error with the hint of that alarm, or None if the error is not such damage.
         """
         node_id = self.me.node_id
         if not isinstance(error, Damaged):
-            return error
+            return None
         hint = for_stopped_engine(error.hint, node_id, self.data_dir.path)
         if hint is None:
-            return error
+            return None
         detail = f"the engine of node {node_id} cannot start from its files: {error.detail}"
         self._cannot_start = (Alarm("cannot_start", detail, hint, node_id),)
         return with_hint(error, hint)
 
     async def _start_engine(self) -> None:
+        """Open the stores, and start an engine on them."""
         if not self._is_boot_named:
             await in_thread(self.data_dir.name_boot, secrets.token_hex(8))
             self._is_boot_named = True
@@ -465,25 +475,10 @@ class Member:
         await in_thread(self._open_stores)
         moved = await in_thread(read_moved, self.data_dir.path, Files())
         self._moved = {node_id: address.raft for node_id, address in moved.items()}
-        transport = TcpTransport(
-            self.identity.cluster,
-            lambda: self.identity.cluster_id,
-            self.me,
-            self.listen_raft,
-            bootstrap=self._answer,
-            on_hello=self._on_hello,
-            boots=self._boots,
-            kind=self.kind,
-            succession=self._replaced.succession,
-            forwarded=self.forwarded,
-            status=self.status,
-            tls=self.tls,
-            moved=self._moved,
-            backoff_min_ms=self.config.reconnect_backoff_min_ms,
-            backoff_max_ms=self.config.reconnect_backoff_max_ms,
-        )
+        transport = self._new_transport()
         try:
-            if self.identity.cluster_id and self.identity.has_promised and not self.identity.fenced:
+            is_active_member = self.identity.cluster_id and self.identity.has_promised and not self.identity.fenced
+            if is_active_member:
                 # A voter may report that this cluster was replaced, which fences the node before it takes part.
                 await transport.introduce(self._other_voters(), INTRODUCTION_S)
             raft = await Raft.start(
@@ -507,6 +502,25 @@ class Member:
         self._end_retries()
         self.started(raft)
         self._start_tasks(raft, moved)
+
+    def _new_transport(self) -> TcpTransport:
+        return TcpTransport(
+            self.identity.cluster,
+            lambda: self.identity.cluster_id,
+            self.me,
+            self.listen_raft,
+            bootstrap=self._answer,
+            on_hello=self._on_hello,
+            boots=self._boots,
+            kind=self.kind,
+            succession=self._replaced.succession,
+            forwarded=self.forwarded,
+            status=self.status,
+            tls=self.tls,
+            moved=self._moved,
+            backoff_min_ms=self.config.reconnect_backoff_min_ms,
+            backoff_max_ms=self.config.reconnect_backoff_max_ms,
+        )
 
     def _start_tasks(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         """Start the work that goes on beside a new engine."""
@@ -566,18 +580,24 @@ class Member:
         self.raft = None
 
     async def _watch(self, raft: Raft) -> None:
-        """When the engine has failed, keep the reason and release its resources."""
+        """Wait for the end of an engine, and deal with its failure if it has failed."""
         await raft.wait_over()
-        async with self._lock:
-            if self.raft is raft and raft.fatal is not None:
-                await self._stop(raft.fatal)
-                if not self._is_closing:
-                    await self._stopped.open()
-                    self._plan_retry()
-        if raft.is_rolled_back and raft.fatal is not None:
+        await self._stop_if_failed(raft)
+        if raft.fatal is not None and raft.is_rolled_back:  # it ran on an older copy of its data
             await self._copy.fence(raft, raft.fatal)
-        if raft.fatal is not None and self.raft is None:
+        if raft.fatal is not None and self.raft is None:  # no new engine has taken the place of the failed one
             self.on_failure()
+
+    async def _stop_if_failed(self, raft: Raft) -> None:
+        """If `raft` is the current engine and has failed, keep the reason, release its resources and plan a retry."""
+        async with self._lock:
+            if self.raft is not raft or raft.fatal is None:
+                return
+            await self._stop(raft.fatal)
+            if self._is_closing:
+                return
+            await self._stopped.open()
+            self._plan_retry()
 
     async def _watch_directory(self, raft: Raft) -> None:
         """End the engine when its directory is gone: writes to its open files would be lost."""
@@ -616,8 +636,7 @@ class Member:
     async def _start_again(self, old: Raft | None, why: str) -> None:
         """Replace the engine `old` with a new one, unless it was stopped or replaced meanwhile.
 
-        `old` is None if no engine runs. The new engine takes over the runtime flags of the previous
-        one, so that a drained node stays drained.
+        `old` is None if no engine runs. Nothing is started after a failure that is not transient.
         """
         async with self._lock:
             if self.raft is not old or self.final_failure():
@@ -628,17 +647,27 @@ class Member:
             except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
                 await self._stopped.open()
                 self._note_failed_start(error)
-            had_earlier_engine = self.engine_starts > 1  # if not, `last_metrics` comes from `stay_stopped`
-            if self.raft is not None and self.last_metrics is not None and had_earlier_engine:
-                self.raft.set_runtime_flags(self.last_metrics.runtime_flags)
+            self._carry_over_runtime_flags()
+
+    def _carry_over_runtime_flags(self) -> None:
+        """Give a new engine the runtime flags of the previous one, so that a drained node stays drained."""
+        if self.raft is None or self.last_metrics is None:
+            return
+        if self.engine_starts > 1:  # before the first engine, `last_metrics` comes from `stay_stopped`
+            self.raft.set_runtime_flags(self.last_metrics.runtime_flags)
 
     def _note_failed_start(self, error: Exception) -> None:
         """Report why a start has failed, and plan the next one if the cause may pass."""
         assert self.last_metrics is not None, "the process outlives only an engine, or `stay_stopped`"
         name_node(error, self.me.node_id)
         logger.critical("the engine cannot start: %s", error)
-        self._error = None if self._cannot_start else error  # damage has its own alarm, and waits for a rebuild
-        alarms = () if self._error is None else (failure_alarm(self._error),)
+        alarms: tuple[Alarm, ...]
+        if self._cannot_start:  # damage has its own alarm, and waits for a rebuild instead of a retry
+            self._error = None
+            alarms = ()
+        else:
+            self._error = error
+            alarms = (failure_alarm(error),)
         self.last_metrics = msgspec.structs.replace(self.last_metrics, alarms=alarms)
         self._plan_retry()
         if self.final_failure():
@@ -660,7 +689,9 @@ class Member:
 
     def _fence(self, why: str) -> None:
         """Fence this node, as a peer refuses it for running on an older copy of its directory."""
-        if not (self.identity.fenced or self.raft is None or self._is_closing):
+        if self.identity.fenced or self._is_closing:
+            return
+        if self.raft is not None:
             self._tasks.start(self._copy.fence(self.raft, why))
 
     async def _confirm_copy(self, raft: Raft) -> None:
@@ -670,9 +701,9 @@ class Member:
     async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
         """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker.
 
-        An asker on a copied directory may claim its place for its present boot (`copied_directory`).
-        What this node knows of the asker is its *recollection*. The asker takes a recollection as consent to the
-        claim, so it is sent only after the claim is durable.
+        What this node knows of the asker is its *recollection*. An asker on a copied directory may *claim* that its
+        present boot takes part instead of the original (`copied_directory`). It takes a recollection as consent to
+        that claim, so a recollection is sent only after the claim is durable.
         """
         if not isinstance(request, BootstrapQuery) or request.asker is None:
             return msgspec.structs.replace(self._responder.answer(request), machine_kind=self.kind.announced)
@@ -700,15 +731,19 @@ class Member:
         with contextlib.suppress(RaftError):
             while self.raft is raft and not self.identity.cluster_id:
                 version = raft.version
-                metrics = raft.metrics()
-                cluster_id = self._cluster_ids.get(metrics.leader) if metrics.leader is not None else None
-                if cluster_id and metrics.membership.membership.is_member(self.me):
+                if cluster_id := self._id_of_joined_cluster(raft.metrics()):
                     async with self._lock:
                         joined = msgspec.structs.replace(self.identity, cluster_id=cluster_id)
                         await in_thread(self.data_dir.save_identity, joined)
                     self._replaced.store()
                     return
                 await raft.wait_change(version, LATER_S)
+
+    def _id_of_joined_cluster(self, metrics: RaftMetrics) -> str | None:
+        """Return the cluster id that the leader has reported, or None until that leader has added this node."""
+        if metrics.leader is None or not metrics.membership.membership.is_member(self.me):
+            return None
+        return self._cluster_ids.get(metrics.leader)
 
     # -- bootstrap ---------------------------------------------------------------------------------
 
@@ -775,11 +810,14 @@ class Member:
         self.first.start_requested.set()
 
     async def _restart_engine(self) -> None:
+        """Replace the engine of a blank member with one whose log has the first configuration."""
         await asyncio.sleep(REPLY_FLUSH_S)
-        async with self._lock:  # a start that is under way may have opened its log before the cluster was formed
-            blank = self.raft
-        if blank is not None:
-            await self._start_again(blank, "the cluster has just been formed")
+        # A start that is under way may have opened its log before the cluster was formed. The lock waits for that
+        # start, so that its engine is replaced too.
+        async with self._lock:
+            blank_engine = self.raft
+        if blank_engine is not None:
+            await self._start_again(blank_engine, "the cluster has just been formed")
 
     async def _restarted(self) -> None:
         """Return when the engine runs with the first configuration."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import secrets
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import NamedTuple
@@ -18,13 +18,13 @@ from typing import NamedTuple
 import msgspec
 
 from raft_engine.common.deployment import command_line
-from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, UnreadablePlanError, decode_plan
+from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
 from raft_engine.lifecycle.kind_guard import check_kind, write_mark
 from raft_engine.lifecycle.replay import replay
 from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
-from raft_engine.storage.directory.new_cluster import StateKind, begin_cluster, join_cluster
+from raft_engine.storage.directory.new_cluster import Source, StateKind, begin_cluster, join_cluster
 from raft_engine.storage.directory.private_directory import prepare_directory
 from raft_engine.storage.directory.replacement import REPLACEMENT_NAME, finish_replacement, last_replaced, remove_tree
 from raft_engine.storage.directory.wipe import finish_interrupted
@@ -95,13 +95,18 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
             finish_replacement(path, _FILES)
             identity = load_identity(path, _FILES)
             if identity is not None:
-                is_member_there = joins == identity.cluster_id and identity.has_promised
-                may_change_node_id = joins != "" and not is_member_there
-                expected_node_id = identity.node_id if may_change_node_id else site.node_id
-                check_belongs(identity, path, site.cluster, expected_node_id)
+                check_belongs(identity, path, site.cluster, _expected_node_id(site, identity, joins))
             yield Locked(identity, last_replaced(path, identity, _FILES), was_interrupted)
         finally:
             lock.release()
+
+
+def _expected_node_id(site: Site, identity: Identity, joins: str) -> NodeId:
+    """Return the node id that the directory must have. Only a node that has yet to join a cluster may change its id."""
+    if not joins:
+        return site.node_id
+    is_member_already = identity.cluster_id == joins and identity.has_promised
+    return site.node_id if is_member_already else identity.node_id
 
 
 @contextmanager
@@ -117,6 +122,21 @@ def opened(backup: Path) -> Iterator[Callable[[int], bytes]]:
         raise NoSuchDirectory(f"the backup cannot be read: {error.strerror}", path=str(backup)) from error
     with stream:
         yield stream.read
+
+
+def _begin_as_only_voter(site: Site, kind: StateKind, new_identity: Identity, base: LogId, source: Source) -> str:
+    """Replace the node's data with the state from `source`, and a log that begins at `base`.
+
+    Returns:
+        The name of the directory with the old data, or "" if there was no old data.
+    """
+
+    def state_at_base(scratch: Path) -> Iterable[bytes]:
+        return kind.as_of(base, source(scratch))
+
+    retired = begin_cluster(site.directory, new_identity, site.address, base, state_at_base, _FILES, kind.build)
+    write_mark(site.directory, kind.machine.mark)
+    return retired
 
 
 # -- out of a backup -------------------------------------------------------------------------------
@@ -150,6 +170,23 @@ def begin_with_backup(
     """
     reader = BackupReader(read, name)
     backup = reader.description
+    _check_state_kind(backup, kind, name)
+    check(backup.membership.membership)
+    base = _base_after([backup.last_log_id, _last_entry(site.directory)], site.node_id)
+    new_identity = _identity_for_restore(site, identity)
+    replaced_clusters = (_replaced_by_backup(backup, identity),) if replaces else ()
+    new_cluster_id = cluster_id or secrets.token_hex(CLUSTER_ID_BYTES)
+    new_identity = msgspec.structs.replace(new_identity, cluster_id=new_cluster_id, replaces=replaced_clusters)
+    retired = _begin_as_only_voter(site, kind, new_identity, base, lambda _scratch: reader.chunks())
+    was_blank = identity is not None and not identity.has_promised
+    if retired and was_blank:  # a blank node had no data to keep
+        remove_tree(site.directory / retired, _FILES)
+        retired = ""
+    return Begun(retired, new_cluster_id, backup)
+
+
+def _check_state_kind(backup: BackupDescription, kind: StateKind, name: str) -> None:
+    """Raise `WouldLose` if the backup, which messages call `name`, has the state of another state machine."""
     if backup.state_machine != kind.name:
         raise WouldLose(
             f"this is the state of {backup.state_machine}, not of {kind.name}; nothing was changed",
@@ -157,20 +194,6 @@ def begin_with_backup(
             hint="restore it with the program that made it; if only the name or module of the class differs, "
             f"set backup_kind = {backup.state_machine!r} in the class",
         )
-    check(backup.membership.membership)
-    base = _base_after([backup.last_log_id, _last_entry(site.directory)], site.node_id)
-    is_blank = identity is not None and not identity.has_promised
-    new = _identity_for_restore(site, identity)
-    replaced = (_replaced_by_backup(backup, identity),) if replaces else ()
-    new = msgspec.structs.replace(new, cluster_id=cluster_id or secrets.token_hex(CLUSTER_ID_BYTES), replaces=replaced)
-    retired = begin_cluster(
-        site.directory, new, site.address, base, lambda _scratch: kind.as_of(base, reader.chunks()), _FILES, kind.build
-    )
-    write_mark(site.directory, kind.machine.mark)
-    if retired and is_blank:  # a blank node had no data to keep
-        remove_tree(site.directory / retired, _FILES)
-        retired = ""
-    return Begun(retired, new.cluster_id, backup)
 
 
 def _identity_for_restore(site: Site, identity: Identity | None) -> Identity:
@@ -248,23 +271,29 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
     """
     path = str(site.directory)
     report = command_line("raft-engine inspect", path, "-o", "json")
-    again = f"plan again, with a new report of this node: {report}, then raftctl recover plan"
+    plan_again = f"plan again, with a new report of this node: {report}, then raftctl recover plan"
     if plan.cluster != site.cluster:
         raise ExpectationFailed(
             f"the plan is for cluster {plan.cluster!r}, but this node belongs to {site.cluster!r}", path=path
         )
     survivor = plan.survivor(site.node_id)
-    if survivor is None:
-        if identity is not None and identity.has_promised:
-            raise WouldLose(
-                f"the plan treats node {site.node_id} as lost, but its data is here and may hold writes that the other nodes lack",
-                path=path,
-                hint=again,
-            )
-        return
+    if survivor is not None:
+        _check_unchanged_since_report(plan, survivor, identity, path, plan_again)
+    elif identity is not None and identity.has_promised:
+        raise WouldLose(
+            f"the plan treats node {site.node_id} as lost, but its data is here and may hold writes that the other nodes lack",
+            path=path,
+            hint=plan_again,
+        )
+
+
+def _check_unchanged_since_report(
+    plan: RecoveryPlan, survivor: Survivor, identity: Identity | None, path: str, hint: str
+) -> None:
+    """Raise `ExpectationFailed` unless this is the survivor's directory, and no node has started on it since its report."""
     if identity is None or (identity.cluster_id, identity.incarnation) != (plan.old_cluster_id, survivor.incarnation):
         raise ExpectationFailed(
-            "this is not the directory that was reported for the recovery plan; nothing was changed", path=path, hint=again
+            "this is not the directory that was reported for the recovery plan; nothing was changed", path=path, hint=hint
         )
     if identity.boot_count != survivor.boot_count:
         raise ExpectationFailed(
@@ -272,7 +301,7 @@ def check_plan(site: Site, plan: RecoveryPlan, identity: Identity | None) -> Non
             "so its data may have changed; "
             "nothing was changed",
             path=path,
-            hint=f"stop it, then {again}",
+            hint=f"stop it, then {hint}",
         )
 
 
@@ -293,27 +322,38 @@ def follow_plan(
     Raises:
         WrongDirectory: The log belongs to another kind of state machine. Nothing was changed.
     """
+    replaced = _replaced_by_plan(plan)
+    replaced_earlier = () if identity is None else identity.replaces
+    new_identity = Identity(
+        site.cluster,
+        site.node_id,
+        new_incarnation(_FILES),
+        cluster_id=plan.new_cluster_id,
+        replaces=(*replaced_earlier, replaced),
+    )
+    if site.node_id != plan.chosen:
+        return join_cluster(site.directory, new_identity, _FILES)
+    finish_interrupted(site.directory, _FILES)
+    check_kind(site.directory, kind.machine)
+    base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
+    source = replay(site.directory, _end_of_chosen_log(plan), kind, _FILES, on_left_out if plan.skips_damaged else None)
+    return _begin_as_only_voter(site, kind, new_identity, base, source)
+
+
+def _replaced_by_plan(plan: RecoveryPlan) -> ReplacedCluster:
+    """Describe the old cluster of a plan, with the starts of its members that the plan lists."""
     boots = tuple(
         KnownBoot(NodeId(start.node_id), Incarnation(start.incarnation), Boot(start.number, start.name))
         for start in plan.starts
     )
+    return ReplacedCluster(plan.old_cluster_id, boots, _end_of_chosen_log(plan))
+
+
+def _end_of_chosen_log(plan: RecoveryPlan) -> LogId:
+    """Return the last entry of the survivor whose state the new cluster begins with."""
     chosen = plan.survivor(plan.chosen)
     assert chosen is not None, "the chosen node is a survivor"
-    last = LogId(Term(chosen.last.term), NodeId(chosen.last.node_id), LogIndex(chosen.last.index))
-    replaced_earlier = () if identity is None else identity.replaces
-    replaces = (*replaced_earlier, ReplacedCluster(plan.old_cluster_id, boots, last))
-    new = Identity(site.cluster, site.node_id, new_incarnation(_FILES), cluster_id=plan.new_cluster_id, replaces=replaces)
-    if site.node_id != plan.chosen:
-        return join_cluster(site.directory, new, _FILES)
-    finish_interrupted(site.directory, _FILES)
-    check_kind(site.directory, kind.machine)
-    base = LogId(Term(plan.base.term), site.node_id, LogIndex(plan.base.index))
-    source = replay(site.directory, last, kind, _FILES, on_left_out if plan.skips_damaged else None)
-    retired = begin_cluster(
-        site.directory, new, site.address, base, lambda scratch: kind.as_of(base, source(scratch)), _FILES, kind.build
-    )
-    write_mark(site.directory, kind.machine.mark)
-    return retired
+    return LogId(Term(chosen.last.term), NodeId(chosen.last.node_id), LogIndex(chosen.last.index))
 
 
 def join(site: Site, cluster_id: str) -> str:

@@ -5,6 +5,8 @@ The state is rebuilt from a *beginning*, to which the later entries of the log a
 is a full snapshot, the state machine's own files, a leader's database file that was received but not
 yet installed, or the empty state. The directory is inspected first, and the intact beginning that
 leads to the latest entry is used. Nothing in the directory is changed.
+
+A *point* is a snapshot without data. It records that the state machine's own files hold the state.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class _Origin(enum.IntEnum):
     """A leader's database file that was not yet installed."""
 
 
-class _Start(NamedTuple):
+class _Beginning(NamedTuple):
     """A possible beginning of the state. `entry` is the last entry whose effect the beginning includes."""
 
     origin: _Origin
@@ -112,10 +114,7 @@ def replay(
 
     def chunks(scratch: Path) -> Iterator[bytes]:
         with replayed(path, kind, scratch, files, skip_damaged=on_left_out is not None) as state:
-            # A state beyond `last` is wrong only if the log led to it. A state machine on disk may also
-            # be ahead because the log counts as ended at a damaged entry, and that state is accepted.
-            has_longer_log = state.last > last and state.last == state.log_end
-            if state.last < last or has_longer_log:
+            if not _has_expected_end(state, last):
                 message = f"the log ends with {state.last}, not with {last}; nothing was changed"
                 raise ExpectationFailed(message, path=str(path))
             if on_left_out is not None and state.left_out is not None:
@@ -123,6 +122,15 @@ def replay(
             yield from state.machine.snapshot()
 
     return chunks
+
+
+def _has_expected_end(state: Replayed, expected: LogId) -> bool:
+    """Return whether the state fits a log that is expected to end with the entry `expected`."""
+    if state.last > expected:
+        # A log counts as ended at a damaged entry, so a state machine on disk may be ahead of its log.
+        # That state is accepted. It is wrong only if the log itself has led beyond `expected`.
+        return state.last != state.log_end
+    return state.last == expected
 
 
 @contextmanager
@@ -148,18 +156,18 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     log = report["log"] or {}
     purged = log_id_in(log.get("purged"))
     log_end = log_id_in(log.get("last"))
+    beginnings = list(_snapshot_beginnings(report, snapshots))
+    if (from_files := _file_beginning(path, report, snapshots, is_store=is_store)) is not None:
+        beginnings.append(from_files)
     # The log cannot continue a beginning that ends before the last purged entry.
-    starts = [start for start in _starts(path, report, snapshots, is_store=is_store) if start.entry >= purged]
-    start = _best_start(starts, log_end, report, skip_damaged=skip_damaged)
-    gaps = _copy_files(path, scratch, start.origin, report)
+    continuable = [beginning for beginning in beginnings if beginning.entry >= purged]
+    beginning = _best_beginning(continuable, log_end, report, skip_damaged=skip_damaged)
+    gaps = _copy_files(path, scratch, beginning.origin, report)
     with kind.open(scratch) as machine:
-        if start.origin is _Origin.SNAPSHOT:
-            if start.snapshot is not NO_SNAPSHOT:  # the empty state needs no restore
-                _meta, chunks = readable[snapshots.index(start.snapshot)]
-                machine.restore(chunks, start.entry)
-            reached = start.entry
+        if beginning.origin is _Origin.SNAPSHOT:
+            reached = _load_snapshot(machine, beginning, readable)
         else:
-            reached = _load_files(machine, start, path, scratch, purged)
+            reached = _load_files(machine, beginning, path, scratch, purged)
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
         term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
         yield Replayed(
@@ -172,18 +180,25 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
         )
 
 
-def _best_start(starts: list[_Start], log_end: LogId, report: Report, *, skip_damaged: bool) -> _Start:
-    """Return the beginning that leads furthest together with the log, or raise the directory's problem."""
+def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report, *, skip_damaged: bool) -> _Beginning:
+    """Return the beginning that leads furthest together with the log.
 
-    def reach(start: _Start) -> LogId:
-        return max(start.entry, log_end)
+    Raises:
+        Damaged: There is no state to read.
+        NewerFormat: A later version wrote a part of the directory.
+    """
 
-    allowed = [start for start in starts if skip_damaged or start.origin is not _Origin.SALVAGED]
-    best = max(allowed, key=lambda start: (reach(start), start.origin, start.entry), default=None)
-    could_salvage = allowed != starts
-    hint = SKIP_DAMAGED_HINT if could_salvage else ""
-    _check_readable(report, None if best is None else reach(best), hint)
-    assert best is not None
+    def reach(beginning: _Beginning) -> LogId:
+        return max(beginning.entry, log_end)
+
+    _refuse_newer_format(report)
+    allowed = [beginning for beginning in beginnings if skip_damaged or beginning.origin is not _Origin.SALVAGED]
+    best = max(allowed, key=lambda beginning: (reach(beginning), beginning.origin, beginning.entry), default=None)
+    if best is None or reach(best) == BEFORE_LOG:  # nothing is left, or only the empty state
+        _refuse_damaged_data(report, could_salvage=allowed != beginnings)
+    if best is None:
+        message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
+        raise Damaged(message, path=report["path"], hint=REBUILD_NODE_HINT)
     return best
 
 
@@ -200,19 +215,29 @@ def _copy_files(path: Path, scratch: Path, origin: _Origin, report: Report) -> G
     return None
 
 
-def _load_files(machine: StateMachine, start: _Start, path: Path, scratch: Path, purged: LogId) -> LogId:
+def _load_snapshot(
+    machine: StateMachine, beginning: _Beginning, readable: list[tuple[SnapshotMeta, Iterator[bytes]]]
+) -> LogId:
+    """Bring `machine` to a full snapshot or leave it empty, and return the last entry of its state."""
+    if beginning.snapshot is not NO_SNAPSHOT:
+        chunks = next(chunks for meta, chunks in readable if meta == beginning.snapshot)
+        machine.restore(chunks, beginning.entry)
+    return beginning.entry
+
+
+def _load_files(machine: StateMachine, beginning: _Beginning, path: Path, scratch: Path, purged: LogId) -> LogId:
     """Bring `machine` to a beginning that consists of files, and return the last entry of its state.
 
     A leader's database file is installed here. The machine has already opened the files from `_copy_files`,
     so they are only checked: the log must be able to continue them.
     """
-    if start.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
-        received = received_path(path / SNAPSHOT_DIRECTORY, start.snapshot)
-        machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), start.entry)
-        return start.entry
+    if beginning.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
+        received = received_path(path / SNAPSHOT_DIRECTORY, beginning.snapshot)
+        machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), beginning.entry)
+        return beginning.entry
     applied = machine.applied()
     if applied < purged:
-        raise older_than_point(applied, start.entry, path)
+        raise older_than_point(applied, beginning.entry, path)
     return applied
 
 
@@ -222,48 +247,50 @@ def _known_committed(report: Report, snapshots: list[SnapshotMeta]) -> LogId:
     return max([log_id_in(store.get("applied")), *(meta.last_log_id for meta in snapshots)])
 
 
-def _starts(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_store: bool) -> Iterator[_Start]:
-    """Yield the empty state, each intact full snapshot, and at most one beginning that consists of files."""
-    yield _Start(_Origin.SNAPSHOT, BEFORE_LOG)  # the empty state
-    whole = {snapshot["snapshot_id"] for snapshot in report["snapshots"] or () if snapshot["is_whole"]}
+def _intact_snapshot_ids(report: Report) -> set[str]:
+    return {snapshot["snapshot_id"] for snapshot in report["snapshots"] or () if snapshot["is_whole"]}
+
+
+def _snapshot_beginnings(report: Report, snapshots: list[SnapshotMeta]) -> Iterator[_Beginning]:
+    """Yield the empty state, and each intact full snapshot."""
+    yield _Beginning(_Origin.SNAPSHOT, BEFORE_LOG, NO_SNAPSHOT)
+    intact_ids = _intact_snapshot_ids(report)
     for meta in snapshots:
-        if meta.snapshot_id in whole and not meta.is_point:
-            yield _Start(_Origin.SNAPSHOT, meta.last_log_id, meta)
+        if meta.snapshot_id in intact_ids and not meta.is_point:
+            yield _Beginning(_Origin.SNAPSHOT, meta.last_log_id, meta)
+
+
+def _file_beginning(path: Path, report: Report, snapshots: list[SnapshotMeta], *, is_store: bool) -> _Beginning | None:
+    """Return the beginning that consists of a received file or the state machine's files, if there is one."""
     newest = max(snapshots, key=lambda meta: meta.last_log_id, default=NO_SNAPSHOT)
-    store = report["state_machine"]
-    if newest.is_point and received_path(path / SNAPSHOT_DIRECTORY, newest).exists():
-        yield _Start(_Origin.RECEIVED, newest.last_log_id, newest)
-    elif newest.is_point and not is_store and newest.snapshot_id in whole:
-        yield _Start(_Origin.POINT, newest.last_log_id)
-    elif store is not None and store["is_salvageable"]:
-        applied = log_id_in(store["applied"])
-        if "keys" not in store:  # only an intact database is reported with its number of keys
-            yield _Start(_Origin.SALVAGED, applied)
-        elif newest.is_point:
-            yield _Start(_Origin.POINT, applied)
-        else:
-            yield _Start(_Origin.FILES, applied)
+    if newest.is_point:
+        if received_path(path / SNAPSHOT_DIRECTORY, newest).exists():
+            return _Beginning(_Origin.RECEIVED, newest.last_log_id, newest)
+        # An application's files cannot be inspected, so only the point says how far they reach.
+        if not is_store and newest.snapshot_id in _intact_snapshot_ids(report):
+            return _Beginning(_Origin.POINT, newest.last_log_id)
+    database = report["state_machine"]
+    if database is None or not database["is_salvageable"]:
+        return None
+    applied = log_id_in(database["applied"])
+    if "keys" not in database:  # only an intact database is reported with its number of keys
+        return _Beginning(_Origin.SALVAGED, applied)
+    return _Beginning(_Origin.POINT if newest.is_point else _Origin.FILES, applied)
 
 
-def _check_readable(report: Report, reach: LogId | None, hint: str) -> None:
-    """Raise the directory's problem if it leaves no state to read.
-
-    Args:
-        reach: The last entry of the best beginning and the log. None if there is no beginning.
-        hint: Advice on how to save the intact keys, if that is possible.
-    """
-    problems = report["problems"]
-    for problem in problems:
+def _refuse_newer_format(report: Report) -> None:
+    for problem in report["problems"]:
         if problem["kind"] == Kind.NEWER_FORMAT.value:
             raise NewerFormat(problem["message"], path=problem["path"], offset=problem["offset"])
-    losses = [problem for problem in problems if problem["kind"] != Kind.LOST_VOTE.value]
-    if losses and reach in {None, BEFORE_LOG}:
-        raise Damaged(
-            losses[-1]["message"], path=losses[-1]["path"], offset=losses[-1]["offset"], hint=hint or REBUILD_NODE_HINT
-        )
-    if reach is None:
-        message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
-        raise Damaged(message, path=report["path"], hint=REBUILD_NODE_HINT)
+
+
+def _refuse_damaged_data(report: Report, *, could_salvage: bool) -> None:
+    """Raise the last problem of the report as `Damaged`, if there is one. A lost vote does not count."""
+    problems = [problem for problem in report["problems"] if problem["kind"] != Kind.LOST_VOTE.value]
+    if problems:
+        problem = problems[-1]
+        hint = SKIP_DAMAGED_HINT if could_salvage else REBUILD_NODE_HINT
+        raise Damaged(problem["message"], path=problem["path"], offset=problem["offset"], hint=hint)
 
 
 def _copy_tree(source: Path, target: Path) -> None:

@@ -4,13 +4,14 @@ the order of the commands.
 The event loop also sends heartbeats, votes and acknowledgements, so no step here may occupy it for
 long.
 - Entries in memory are applied on the event loop: the common case needs no change of threads. Large
-  batches are split, and other work on the loop runs in between; each part is reported on its own.
+  batches are split into *pieces*, and other work on the loop runs in between; each piece is reported on its own.
 - A state machine that may take long (`MayTakeLong`) is called in a thread.
 - Entries that are no longer in memory are first read by a thread.
 
 Snapshots:
 - A *point* is a snapshot without data. It records that the state machine's own files durably hold the
   state up to an entry (see `durable_points`).
+- A *view* is the state at one entry, as the chunks that `StateMachine.snapshot` returns.
 - A thread saves a point, or writes a full snapshot from a view of the state, while more entries are applied.
 - A thread restores a received snapshot. No entries are applied meanwhile.
 - Both kinds of work are abandoned when the engine ends, because the next start does not need them.
@@ -33,6 +34,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
@@ -215,9 +217,7 @@ class ApplyWorker:
         elif (cached := self._cache.read_piece(after, upto, PIECE_BYTES)) is not None:
             piece, _size_bytes = cached
         else:
-            self._busy = True
-            on_disk = LogIndex(self._cache.upto_on_disk(upto))
-            self._threads.run(partial(self._log.read, LogIndex(after), on_disk, READ_BYTES), self._on_entries_read)
+            self._read_ahead_in_thread(after, upto)
             return
         if self._may_take_long() or self._gate.locked():  # the event loop must not wait for the lock
             self._apply_in_thread(piece)
@@ -236,6 +236,12 @@ class ApplyWorker:
             self._busy = True
             self._threads.soon(self._go_on)
 
+    def _read_ahead_in_thread(self, after: int, upto: int) -> None:
+        """Let a thread read entries that are no longer in memory. The command stays queued, and is then tried again."""
+        self._busy = True
+        on_disk = LogIndex(self._cache.upto_on_disk(upto))
+        self._threads.run(partial(self._log.read, LogIndex(after), on_disk, READ_BYTES), self._on_entries_read)
+
     def _on_entries_read(self, entries: list[Entry]) -> None:
         self._read_ahead = entries
         self._go_on()
@@ -251,10 +257,11 @@ class ApplyWorker:
         self._threads.run(apply, lambda results: self._applied_in_thread(entries, results))
 
     def _applied_in_thread(self, entries: list[Entry], results: Sequence[object] | RaftError) -> None:
-        if not isinstance(results, RaftError):
+        if isinstance(results, RaftError):
+            if not self.halt(results):
+                raise results
+        else:
             self._note_applied(entries, results)
-        elif not self.halt(results):
-            raise results
         self._go_on()
 
     def _apply_timed(self, entries: list[Entry]) -> Sequence[object]:
@@ -281,9 +288,9 @@ class ApplyWorker:
                 self._note_membership(entries)
                 self._applied = LogId(last.term, last.node_id, last.index)
             except Exception as error:
-                self._is_partial = not isinstance(error, NeedsThread)
+                self._is_partial = not isinstance(error, NeedsThread)  # `NeedsThread` promises that nothing has changed
                 raise_state_machine_error(error, partial(_applying, entries))
-                raise
+                raise  # the error is not the state machine's own, so it is not turned into `Panicked`
         if len(results) != len(entries):
             raise Panicked(
                 f"the state machine returned {len(results)} results for {len(entries)} entries, {_range_text(entries)}"
@@ -291,6 +298,7 @@ class ApplyWorker:
         return results
 
     def _note_applied(self, entries: list[Entry], results: Sequence[object]) -> None:
+        """Report an applied piece to the core. The `Apply` command leaves the queue with its last piece."""
         command = self._queue[0]
         assert isinstance(command, Apply), command
         if self._applied.index >= command.upto.index:
@@ -319,21 +327,21 @@ class ApplyWorker:
         if self.points.is_enough_for(membership):
             self._threads.run(partial(self._save_point, applied, membership), self._built)
             return
-
         if not self._may_take_long():
-            try:
+            with suppress(NeedsThread):
                 self._write_view(applied, membership, self._take_view(applied))
-            except NeedsThread:
-                pass  # take the view in a thread instead
-            else:
                 return
+        self._take_view_in_thread(applied, membership)
 
-        def then(view: Iterator[bytes] | SnapshotDeferred) -> None:
+    def _take_view_in_thread(self, applied: LogId, membership: StoredMembership) -> None:
+        """Hold the queue while a thread takes the view, and then have the view written."""
+
+        def on_view_taken(view: Iterator[bytes] | SnapshotDeferred) -> None:
             self._write_view(applied, membership, view)
             self._go_on()
 
         self._busy = True
-        self._threads.run(partial(self._take_view, applied), then)
+        self._threads.run(partial(self._take_view, applied), on_view_taken)
 
     def _take_view(self, applied: LogId) -> Iterator[bytes] | SnapshotDeferred:
         """Return a view of the state, or why there is none. Runs on the event loop or in a thread."""
@@ -365,6 +373,7 @@ class ApplyWorker:
             return _deferred(error)
 
     def _built(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
+        """End a build. A failure (`SnapshotFailed`) is reported with its reason; any other deferral is not."""
         self._building = False
         if isinstance(outcome, SnapshotFailed):
             self.snapshot_failure = str(outcome)
@@ -374,7 +383,7 @@ class ApplyWorker:
         else:
             self.snapshot_failure = ""
             self._post(SnapshotBuilt(outcome))
-        if not self._busy:
+        if not self._busy:  # an `InstallSnapshot` may have waited for this build
             self._work()
 
     def _store_chunk(self, command: StoreSnapshotChunk) -> None:
@@ -387,14 +396,14 @@ class ApplyWorker:
                 chunk.meta.last_log_id, int(share * chunk.meta.size_bytes), chunk.meta.size_bytes
             )
 
-        def then(stored: tuple[int, bool]) -> None:
+        def on_stored(stored: tuple[int, bool]) -> None:
             self.restoring = None
             self._queue.popleft()
             next_offset, is_complete = stored
             self._post(SnapshotChunkStored(command.sender, chunk.session, chunk.round, chunk.meta, next_offset, is_complete))
             self._go_on()
 
-        self._threads.run(partial(self.points.receive, chunk, on_check_progress), then)
+        self._threads.run(partial(self.points.receive, chunk, on_check_progress), on_stored)
 
     def _install(self, meta: SnapshotMeta) -> None:
         self._busy = True
@@ -408,7 +417,7 @@ class ApplyWorker:
                 self._membership = meta.membership
                 self._is_partial = False
 
-        def then(_: None) -> None:
+        def on_installed(_: None) -> None:
             self.restoring = None
             self._queue.popleft()
             self._post(SnapshotInstalled(meta))
@@ -418,15 +427,15 @@ class ApplyWorker:
                 self.damage_listener.state_replaced()
             self._go_on()
 
-        self._threads.run(install, then)
+        self._threads.run(install, on_installed)
 
     def _read(self, meta: SnapshotMeta) -> Iterator[bytes]:
         """Yield the chunks of a snapshot, in a thread, and record the progress."""
-        done = 0
+        read_bytes = 0
         for chunk in self._until_abandoned(self._snapshots.open(meta)):
             yield chunk
-            done += len(chunk)
-            self.restoring = RestoringMetrics(meta.last_log_id, done, meta.size_bytes)
+            read_bytes += len(chunk)
+            self.restoring = RestoringMetrics(meta.last_log_id, read_bytes, meta.size_bytes)
 
     # -- the present state, for any thread ---------------------------------------------------------
 

@@ -3,6 +3,9 @@
 A *notice* is an `AppendRequest` that only tells an idle target the commit index, and wants no answer.
 It is held back until the next tick, because a later request usually makes it needless.
 
+Entries may be held back too, by the sender of a target that the quorum does not wait for (`replication_linger`).
+To *release* them is to send them now.
+
 Source: openraft `core/raft_core.rs` `run_command`; `core/commands.py` defines which commands may be
 reordered.
 """
@@ -122,7 +125,8 @@ class Dispatcher:
         """The end of the last `Apply`; the commit index is at least this."""
         self._term = 0
         """The term of the last saved vote."""
-        self._to_log: list[LogCommand] = []
+        self._log_commands: list[LogCommand] = []
+        """The commands that the next `flush` passes to the log worker."""
         self._notices: dict[PeerId, AppendRequest] = {}
         """The notice that is held back for each target."""
         self.shipments = Shipments(
@@ -140,7 +144,7 @@ class Dispatcher:
         for command in commands:
             if type(command) is AppendEntries:
                 self._cache.append(command.io_id, command.entries)
-                self._to_log.append(command)
+                self._log_commands.append(command)
                 self._counters.append_batches += 1
                 self._counters.appended_entries += len(command.entries)
             elif type(command) is ReplicateEntries:
@@ -167,18 +171,18 @@ class Dispatcher:
             case SaveHardState():
                 self._term = command.hard_state.vote.term
                 self._release_entries()
-                self._to_log.append(command)
+                self._log_commands.append(command)
             case TruncateLog():
                 self._restart_senders()
                 self._cache.truncate(command.after)
-                self._to_log.append(command)
+                self._log_commands.append(command)
             case PurgeLog():
                 self._cache.purge(command.upto)
-                self._to_log.append(command)
+                self._log_commands.append(command)
             case ResetLog():
                 self._restart_senders()
                 self._cache.reset(command.upto)
-                self._to_log.append(command)
+                self._log_commands.append(command)
             case SendSnapshotChunk():
                 self.shipments.send(command)
             case SetPeers():
@@ -203,9 +207,9 @@ class Dispatcher:
         node's disk writes.
         """
         self._transport.flush()
-        if self._to_log:
-            commands = self._to_log
-            self._to_log = []
+        if self._log_commands:
+            commands = self._log_commands
+            self._log_commands = []
             self._log_worker.put(commands)
 
     # -- handling events ---------------------------------------------------------------------------
@@ -243,7 +247,7 @@ class Dispatcher:
                 self._senders[target].release()  # the target is woken anyway
         elif type(message) in (ReadIndexResponse, TransferRequest):
             # The target must apply the committed entries before it serves reads or takes over.
-            self._announce_commit(target)
+            self._announce_commit_to(target)
         elif type(message) is SnapshotChunkResponse:
             message = self._apply_worker.points.complete(message)
         self._transport.send(target, message)
@@ -254,9 +258,9 @@ class Dispatcher:
         committed entries now.
         """
         for target in {**self._senders, **self._notices}:
-            self._announce_commit(target)
+            self._announce_commit_to(target)
 
-    def _announce_commit(self, target: PeerId) -> None:
+    def _announce_commit_to(self, target: PeerId) -> None:
         if target in self._notices:
             self._send_notice(target)
         elif target in self._senders:
@@ -268,8 +272,9 @@ class Dispatcher:
             sender.release()
 
     def _restart_senders(self) -> None:
-        """Discard the ranges of an earlier leadership, because other entries are about to take the
-        indexes in those ranges.
+        """Discard what the senders still have to send from an earlier leadership.
+
+        They refer to entries by ranges of indexes, and other entries are about to take those indexes.
         """
         for sender in self._senders.values():
             sender.restart()
@@ -277,8 +282,8 @@ class Dispatcher:
     def send_notices(self) -> None:
         """Send the notices that no later message has replaced. This method runs on every tick.
 
-        Under load, the next entries report the commit index half a millisecond later. A notice after
-        each single write would cost all nodes together a twentieth of their CPU time.
+        Notices wait this long because, under load, the next entries report the commit index half a millisecond
+        later anyway. A notice after each single write would cost all nodes together a twentieth of their CPU time.
         """
         for target in [*self._notices]:
             self._send_notice(target)
@@ -302,7 +307,8 @@ class Dispatcher:
                 broken=self._stream_broken,
                 counters=self._counters,
             )
-            sender = self._senders[target] = LingeringSender(direct, self._config, self._threads, self._clock)
+            sender = LingeringSender(direct, self._config, self._threads, self._clock)
+            self._senders[target] = sender
         return sender
 
     def _stream_broken(self, target: PeerId, reason: str) -> None:
