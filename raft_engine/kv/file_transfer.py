@@ -1,15 +1,21 @@
 """Sends the database file from a leader, and checks the received file on a follower.
 
-After a complete checkpoint the file holds the whole state, and a read transaction that begins then
-keeps the file unchanged: later commits stay in the write-ahead log. If an older view prevents that
-checkpoint, or the write-ahead log grows too large meanwhile, a copy of the file is sent. Without
-the space for that copy, the transfer goes on until the store revokes its view.
+After a complete checkpoint the file holds the whole state. The sender then opens a *view*, which is a
+read transaction. While the view is open, later commits stay in the write-ahead log and the file is
+unchanged. So the live file is normally sent. A copy is sent instead in two cases:
+
+- An older view prevents the checkpoint. The copy is made before the transfer.
+- The write-ahead log grows too large during the transfer, which then continues from the copy. If the
+  disk has no space for the copy, the transfer reads the live file until the store revokes its view.
 
 No file is installed before all of its pages, rows and structure are verified. The receiver verifies
-the pages as they arrive. A page that is old or misplaced has a valid checksum, so the rows and the
-structure need a read in the order of the keys, which is possible only in a complete file. The sender
-has that file, and reads it during the transfer if it is large. Unless the sender is done in time,
-the receiver reads its own copy. In a rebuild, the sender has read the file before (`reserved_file.py`).
+the checksums of the pages as they arrive. That is not enough, because an old or misplaced page has a
+valid checksum. So the rows are also read in the order of their keys, and the structure is verified.
+This *check* needs a complete file, which the sender has from the start:
+
+- The sender checks a large file during the transfer. If it finishes in time, the receiver need not.
+- In a rebuild, the sender has checked the file before the transfer (`reserved_file.py`).
+- Otherwise the receiver checks the file after it has arrived.
 
 The ordered read ties each key of the index to its row, so `quick_check` is enough, and the slower
 `integrity_check` would add nothing.
@@ -98,9 +104,11 @@ class HeldDatabase:
 
     def __post_init__(self) -> None:
         self._digest: Digest | None = None
-        self._waits_for_check = False
+        self._is_check_awaited = False
+        """Whether the end of the file is held back until the sender's check is over. Once set, it stays set."""
         self._lock = threading.RLock()
         self._size = 0
+        """The size of the file that is sent. It is 0 until the method `size` has determined it."""
         self._copy: int | None = None
         """The descriptor of an unnamed copy, which is sent in place of the database file."""
         self._copying: threading.Thread | None = None
@@ -132,8 +140,8 @@ class HeldDatabase:
         if self._digest is None:
             return False
         value = self._digest.value
-        is_clean = value.done() and not value.cancelled() and value.exception() is None
-        return is_clean and self.for_digest.checks_structure
+        has_succeeded = value.done() and not value.cancelled() and value.exception() is None
+        return has_succeeded and self.for_digest.checks_structure
 
     def read(self, offset: int, count: int) -> bytes:
         """Return a part of the file, and begin the sender's check once enough has been sent.
@@ -144,41 +152,48 @@ class HeldDatabase:
         reaches_end = offset + count >= self._size
         if reaches_end:
             may_send_end = self._wait_for_check()
-            if not may_send_end and offset + 1 < self._size:
+            is_last_byte = offset + 1 >= self._size
+            if not may_send_end and not is_last_byte:
                 count = 1
         with self._lock:
             check_begins_at = CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size
             if offset + count >= check_begins_at:
                 self.begin_digest()
-            try:
-                if self._copy is not None:
-                    return self.files.pread(self._copy, count, offset)
-                data = self.database.read_file(offset, count)
-                if not self.view.is_open:  # check after the read, because another thread may revoke the view
-                    raise StorageError("the transfer of the database was cancelled", path=str(self.database.path))
-            except OSError as error:
-                raise StorageError(f"the database cannot be read: {error.strerror}", path=str(self.database.path)) from error
-            return data
+            return self._read_copy_or_live_file(offset, count)
+
+    def _read_copy_or_live_file(self, offset: int, count: int) -> bytes:
+        """Return a part of the copy if there is one, and otherwise of the database file. The lock must be held."""
+        try:
+            if self._copy is not None:
+                return self.files.pread(self._copy, count, offset)
+            data = self.database.read_file(offset, count)
+            if not self.view.is_open:  # check after the read, because another thread may revoke the view
+                raise StorageError("the transfer of the database was cancelled", path=str(self.database.path))
+        except OSError as error:
+            raise StorageError(f"the database cannot be read: {error.strerror}", path=str(self.database.path)) from error
+        return data
 
     def _wait_for_check(self) -> bool:
-        """Wait a moment for the sender's check, or give it up. Return whether the end of the file may be sent.
-
-        A check that is half done, and is not slowed down much by clients, ends sooner than the receiver's
-        check would. So it is worth waiting for. Any other check is left to the receiver: the sender then
-        completes only the digest, and skips the check of the structure.
-        """
+        """Wait a moment for the sender's check, or give it up. Return whether the end of the file may be sent."""
         digest = self._digest
-        view = self.for_digest
         if digest is not None and digest.is_over:
             return True
-        # With a factor below 1, the check pauses for clients for less time than it works.
-        if view.checks_structure and view.share_read >= _WORTH_WAITING_SHARE and DEMAND.factor < 1:
-            self._waits_for_check = True  # the decision holds for all later reads
-        if digest is not None and self._waits_for_check:
-            finished = wait([digest.value], _WAIT_S).done
-            return digest.value in finished
-        view.checks_structure = False
-        return True
+        if self._is_check_worth_waiting_for():
+            self._is_check_awaited = True
+        if digest is None or not self._is_check_awaited:
+            # Leave the check to the receiver. The sender completes only the digest.
+            self.for_digest.checks_structure = False
+            return True
+        finished = wait([digest.value], _WAIT_S).done
+        return digest.value in finished
+
+    def _is_check_worth_waiting_for(self) -> bool:
+        """Return whether the sender's check will end sooner than a check by the receiver would.
+
+        That is expected if it is half done, and pauses for clients for less time than it works (a factor below 1).
+        """
+        view = self.for_digest
+        return view.checks_structure and view.share_read >= _WORTH_WAITING_SHARE and DEMAND.factor < 1
 
     def close_rejected(self) -> None:
         """Close the file, which the receiver has found damaged, and let the store look for that damage."""
@@ -205,6 +220,7 @@ class HeldDatabase:
                 free(self.files, copy)
 
     def _copy_aside(self) -> None:
+        """Let the transfer continue from a copy. Without the space for one, the transfer goes on unchanged."""
         try:
             self._use_copy(self._copy_bytes)
         except SnapshotDeferred as error:
@@ -226,8 +242,13 @@ class HeldDatabase:
             self.files.write_behind(descriptor)
 
     def _use_copy(self, fill: Callable[[Path, int], None]) -> None:
-        """Continue with an unnamed file that `fill` has written, unless this object was closed
-        meanwhile.
+        """Make a copy, send it in place of the database file from here on, and release the view.
+
+        The copy is unlinked once it is written, so it lasts only as long as its descriptor. If the view was closed
+        meanwhile, the copy is discarded.
+
+        Args:
+            fill: Writes the copy, given its path and its descriptor.
         """
         files = self.files
         path = self.database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
@@ -235,17 +256,18 @@ class HeldDatabase:
             # Space is needed for the copy, and for what a checkpoint may add to the file.
             require_space(files, path.parent, self.database.file_size() + self.database.wal.held.size)
             descriptor = files.open(path, create=True)
+            is_copy_in_use = False
             try:
                 fill(path, descriptor)
                 with self._lock:
                     if self.view.is_open:
                         self._size = files.size(descriptor)
                         self._copy = descriptor
-                        descriptor = -1  # `close` owns it from here on
+                        is_copy_in_use = True  # `close` owns the descriptor from here on
                         self.view.close()
                         self.begin_digest()
             finally:
-                if descriptor >= 0:
+                if not is_copy_in_use:
                     files.close(descriptor)
                 files.unlink(path)
 
@@ -256,7 +278,7 @@ class ArrivingPages:
     def __init__(self) -> None:
         self._page_bytes = 0
         self._verified_bytes = 0
-        self._rest = b""
+        self._partial_page = b""
         """The beginning of a page whose end has not arrived yet."""
         self._is_doubtful = True
         """Whether any page so far has failed its check, or could not be checked."""
@@ -264,20 +286,23 @@ class ArrivingPages:
     @property
     def are_intact(self) -> bool:
         """Whether the bytes so far are whole pages with valid checksums, none of them a page of zeros."""
-        return not (self._is_doubtful or self._rest)
+        return not self._is_doubtful and not self._partial_page
 
     def add(self, offset: int, data: bytes) -> None:
         """Verify the next bytes. Offset 0 begins a new file."""
         if offset == 0:
             self._page_bytes = 0
             self._verified_bytes = 0
-            self._rest = b""
+            self._partial_page = b""
             self._is_doubtful = not has_checksums()
-        if offset != self._verified_bytes + len(self._rest):
+        expected_offset = self._verified_bytes + len(self._partial_page)
+        if offset != expected_offset:
             self._is_doubtful = True
-        if self._is_doubtful:
-            return
-        data = self._rest + data
+        if not self._is_doubtful:
+            self._verify_whole_pages(self._partial_page + data)
+
+    def _verify_whole_pages(self, data: bytes) -> None:
+        """Verify the whole pages in `data`, which begins with a page, and keep the rest for the next call."""
         if not self._page_bytes:
             self._page_bytes = max(int.from_bytes(data[_PAGE_SIZE_AT]), _PAGE_BYTES_MIN)
         whole_bytes = len(data) - len(data) % self._page_bytes
@@ -286,7 +311,7 @@ class ArrivingPages:
             intact_pages = connection.execute(_COUNT_INTACT, (data, self._page_bytes, whole_bytes, lock_page_at)).get
         self._is_doubtful = intact_pages * self._page_bytes != whole_bytes
         self._verified_bytes += whole_bytes
-        self._rest = data[whole_bytes:]
+        self._partial_page = data[whole_bytes:]
 
 
 @contextmanager

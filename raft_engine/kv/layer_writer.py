@@ -59,16 +59,17 @@ WAITING_BYTES_MAX: Final = 3 * LAYER_BYTES
 WAITING_LAYERS_MAX: Final = 16
 KEYS_PER_GROWTH: Final = 250_000
 GROWTH_MAX: Final = 4
-"""The largest factor by which the time and the sizes above are multiplied.
+"""The upper limit of the *growth*, the factor by which a large store multiplies the time and the sizes above.
 
 In a large store, nearly every random put changes a page of its own, unless the layer is large too.
-So the factor is the number of keys divided by `KEYS_PER_GROWTH`.
+So the growth is the number of keys divided by `KEYS_PER_GROWTH`, and at least 1.
 """
 SPACE_PER_CHANGE_BYTES: Final = 32 * 1024
 """The free space that a commit should have for each changed key or moved page. A change rewrites up
 to about four pages, and the last entry of a layer may double the number of changes.
 """
 CHANGES_MIN: Final = 16
+"""The number of keys that one commit may change, however little space is free."""
 VACUUM_S: Final = 0.2
 """How long the writing thread may go on shrinking the file after a layer."""
 IDLE_S: Final = 1.0
@@ -169,7 +170,10 @@ class LayerWriter:
         self._is_urgent = False
         """Whether a caller waits for the newest layer, so that it is written without collecting more changes."""
         self._not_held_by_others_at = time.monotonic()
-        """When a checkpoint last succeeded, or had one of the store's own views in its way."""
+        """When a checkpoint last succeeded, or had one of the store's own views in its way.
+
+        A checkpoint that has failed since then was prevented by some other reader.
+        """
         self.is_closed = False
         self.is_idle = False
         self.write_s_per_byte = 0.0
@@ -182,7 +186,8 @@ class LayerWriter:
     def is_beyond(self, size_bytes: int) -> bool:
         """Return whether the layers are too many, or exceed this size. A large store scales it up (`GROWTH_MAX`)."""
         layers = self.now.layers
-        return self._frozen_bytes + layers[0].size_bytes > self._growth * size_bytes or len(layers) > WAITING_LAYERS_MAX
+        waiting_bytes = self._frozen_bytes + layers[0].size_bytes
+        return waiting_bytes > self._growth * size_bytes or len(layers) > WAITING_LAYERS_MAX
 
     def is_full(self, layer: Layer) -> bool:
         """Return whether the layer should be written at once."""
@@ -253,7 +258,8 @@ class LayerWriter:
         """Return when more entries may be applied.
 
         Args:
-            delay_s: How long to wait for a thread that has fallen behind. At the limit, the wait is longer.
+            delay_s: How long to wait for a thread that has fallen behind. Beyond `WAITING_BYTES_MAX`, the
+                wait has no time limit.
 
         Raises:
             StorageFailed, Damaged: Writing has failed.
@@ -263,9 +269,12 @@ class LayerWriter:
             self._changed.notify_all()
             while self.failure is None and self.is_beyond(SLOWING_BYTES):
                 left_s = until - time.monotonic()
-                if left_s <= 0 and not self.is_beyond(WAITING_BYTES_MAX):
+                if left_s > 0:
+                    self._changed.wait(left_s)
+                elif self.is_beyond(WAITING_BYTES_MAX):
+                    self._changed.wait()
+                else:
                     break
-                self._changed.wait(left_s if left_s > 0 else None)
             self.check_sound()
 
     def catch_up(self, within_s: float, *, only_if_nearly_full: bool) -> None:
@@ -320,53 +329,62 @@ class LayerWriter:
                 self._converter.cancel()
 
     def _next_layer(self) -> Layer | None:
-        """Return the oldest layer when it is due, or None if the store is closed and everything is
-        written.
-        """
+        """Wait for a frozen layer and return the oldest one, or None if the store is closed and everything is written."""
         with self._gate:
-            while True:
-                if len(self.now.layers) > 1:
-                    return self.now.layers[-1]
+            while not self._has_frozen_layer():
                 if self._is_written():
                     self._changed.notify_all()
                     if self.is_closed:
                         return None
                     self._wait_idle()
                 else:
-                    self._collect()
-                    if len(self.now.layers) == 1:  # otherwise another thread has frozen the layer meanwhile
-                        self._is_urgent = False
-                        self.freeze(self._store.last_applied)
+                    self._freeze_when_due()
+            return self.now.layers[-1]
+
+    def _has_frozen_layer(self) -> bool:
+        return len(self.now.layers) > 1
 
     def _is_written(self) -> bool:
-        return len(self.now.layers) == 1 and self._store.last_applied == self.durable
+        return not self._has_frozen_layer() and self._store.last_applied == self.durable
 
     def _wait_idle(self) -> None:
-        """Wait for changes, or until it is time to commit an empty layer."""
+        """Wait for changes. If none come within `IDLE_S`, freeze the empty layer, so that it is committed."""
         self.is_idle = True
         is_woken = self._changed.wait(IDLE_S)
         self.is_idle = False
         if not (is_woken or self.is_closed):
             self.freeze(self._store.last_applied)
 
-    def _collect(self) -> None:
-        """Wait until the newest layer is due: it is full or urgent, or its time is over.
+    def _freeze_when_due(self) -> None:
+        """Freeze the newest layer when it is due, unless another thread freezes it meanwhile."""
+        self._collect()
+        if not self._has_frozen_layer():
+            self._is_urgent = False
+            self.freeze(self._store.last_applied)
 
-        A large store waits for up to `_growth` periods, as long as each period fills half a layer.
+    def _collect(self) -> None:
+        """Let the newest layer collect changes for one period of `write_after_s`, unless it is due earlier.
+
+        A large store collects for up to `_growth` periods, as long as each period fills half a layer.
         """
         begun = time.monotonic()
         layer = self.now.layers[0]
         periods = 1
-        while len(self.now.layers) == 1 and not (self._is_urgent or self.is_closed):
-            if self.is_full(layer):
-                return
-            left = begun + periods * self._write_after_s - time.monotonic()
-            if left > 0:
-                self._changed.wait(left)
-            elif periods < self._growth and layer.size_bytes > periods * LAYER_BYTES // 2:
+        while not self._is_due_early(layer):
+            left_s = begun + periods * self._write_after_s - time.monotonic()
+            if left_s > 0:
+                self._changed.wait(left_s)
+            elif self._deserves_another_period(layer, periods):
                 periods += 1
             else:
                 return
+
+    def _is_due_early(self, layer: Layer) -> bool:
+        """Return whether the layer must stop collecting changes, even if its period is not over."""
+        return self._has_frozen_layer() or self._is_urgent or self.is_closed or self.is_full(layer)
+
+    def _deserves_another_period(self, layer: Layer, periods_over: int) -> bool:
+        return periods_over < self._growth and layer.size_bytes > periods_over * LAYER_BYTES // 2
 
     def _commit(self, layer: Layer) -> None:
         """Write a layer, and do all the work that waits for its commit."""
@@ -377,23 +395,38 @@ class LayerWriter:
             raise layer.failure
         begun = time.monotonic()
         free_pages_before = database.free_pages
-        if self._state_files.is_parent_in_place():  # the loss of a whole data directory has its own error and advice
-            database.check_in_place()
-            self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
-        # Moving a page needs as much space as changing a key. If only `CHANGES_MIN` changes fit, no page is moved.
-        vacuum_pages = min(VACUUM_PAGES, self._store.changes_max - CHANGES_MIN)
+        self._check_disk(database)
+        vacuum_pages = self._pages_to_vacuum()
         self._write_and_checkpoint(database, layer, applied, vacuum_pages)
         is_disk_nearly_full = self._store.changes_max * SPACE_PER_CHANGE_BYTES < BULK_RESERVE_BYTES
         self._views.limit(database, is_disk_nearly_full=is_disk_nearly_full)
         _serve_waiters(layer, database)
         self._advance_conversion(layer, database)
-        if layer.size_bytes > LAYER_BYTES // 2:
-            self.write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
+        self._record_speed(layer, begun)
         # Do not vacuum while a deletion goes on, because the pages that a vacuum would move may be the next to be freed.
         is_deleting = database.free_pages > free_pages_before
         if vacuum_pages and not is_deleting and not layer.views:
             self._vacuum(database, applied, layer.window, vacuum_pages)
         self._drop_written(layer, applied, database)
+
+    def _check_disk(self, database: Database) -> None:
+        """Check that the database file is in place, and set the store's `changes_max` from the free space."""
+        if not self._state_files.is_parent_in_place():
+            return  # the loss of a whole data directory has its own error and advice
+        database.check_in_place()
+        self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
+
+    def _pages_to_vacuum(self) -> int:
+        """Return how many pages one commit may move in order to shrink the file.
+
+        Moving a page needs as much space as changing a key. If only `CHANGES_MIN` changes fit, no page is moved.
+        """
+        return min(VACUUM_PAGES, self._store.changes_max - CHANGES_MIN)
+
+    def _record_speed(self, layer: Layer, begun: float) -> None:
+        """Set `write_s_per_byte` from the time since `begun`, if the layer is large."""
+        if layer.size_bytes > LAYER_BYTES // 2:
+            self.write_s_per_byte = (time.monotonic() - begun) / layer.size_bytes
 
     def _drop_written(self, layer: Layer, applied: LogId, database: Database) -> None:
         """Remove the oldest layer, whose changes are in the database now."""
@@ -409,13 +442,15 @@ class LayerWriter:
         """Write a layer, or retry the checkpoint if it is empty. Then update `held_by_others_s`."""
         begun = time.monotonic()
         has_views = bool(self._views.listed())
-        if layer.items or layer.remembered or applied != self.durable:
+        has_changes = bool(layer.items or layer.remembered) or applied != self.durable
+        if has_changes:
             database.write(
                 layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages, self._must_hurry
             )
         elif database.wal.size() and not has_views:
             database.shrink()
-        if has_views or not database.wal.held.size:
+        is_held_by_others = not has_views and database.wal.held.size > 0
+        if not is_held_by_others:
             self._not_held_by_others_at = time.monotonic()
         self.held_by_others_s = begun - self._not_held_by_others_at
 
@@ -465,8 +500,8 @@ class LayerWriter:
             on_failure = self._on_failure
             self._changed.notify_all()
             views = [reference() for layer in self.now.layers for reference in layer.views]
-            waiting = [result for layer in self.now.layers for _, result in layer.jobs if not result.done()]
-        for result in waiting:
+            unfinished_jobs = [result for layer in self.now.layers for _, result in layer.jobs if not result.done()]
+        for result in unfinished_jobs:
             result.set_exception(error)
         for view in views:
             if view is not None:

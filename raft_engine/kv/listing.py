@@ -33,7 +33,11 @@ _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key
 
 
 class Span(msgspec.Struct, frozen=True):
-    """The keys with a prefix from `start` on, in a read transaction, and the newer changes to them."""
+    """The keys that begin with `prefix`, from `start` on, as one read transaction sees them.
+
+    Attributes:
+        changes: The changes to these keys that the database may still lack. None means that the key was deleted.
+    """
 
     connection: apsw.Connection
     path: Path
@@ -43,7 +47,7 @@ class Span(msgspec.Struct, frozen=True):
 
     @property
     def end(self) -> bytes:
-        """A bound above all keys with the prefix, and below every other greater key."""
+        """The exclusive upper bound of the span. It sorts directly after all keys with the prefix."""
         return self.prefix + _BEYOND_KEYS
 
     def rows(self, limit: int) -> tuple[list[Row], bytes | None]:
@@ -51,7 +55,8 @@ class Span(msgspec.Struct, frozen=True):
         no more rows.
         """
         rows: Iterator[Row]
-        if limit >= 2 * BLOCK_ROWS_MAX and library_path() is not None:  # a block waits for the GIL only once
+        is_long_page = limit >= 2 * BLOCK_ROWS_MAX
+        if is_long_page and library_path() is not None:  # the extension reads a block with only one wait for the GIL
             blocks = read_blocks(self.connection, self.path, self.start, self.end)
             rows = chain.from_iterable(map(Block.rows, blocks))
         else:
@@ -78,39 +83,45 @@ class Span(msgspec.Struct, frozen=True):
             return self.rows(limit)
         first_change = min(self.changes, default=self.end)
         parts: list[memoryview] = []
-        count = 0
+        row_count = 0
         size = 0
         last_key: bytes | None = None
-        has_more = bool(self.changes)  # the changes are left for a later page
+        has_more_blocks = False
         for block in read_blocks(self.connection, self.path, self.start, self.end):
-            if block.last_key >= first_change or count + block.row_count > limit or size >= PAGE_BYTES:
-                has_more = True
+            reaches_change = block.last_key >= first_change
+            is_page_full = row_count + block.row_count > limit or size >= PAGE_BYTES
+            if reaches_change or is_page_full:
+                has_more_blocks = True
                 break
             parts.append(block.rows_data)
-            count += block.row_count
+            row_count += block.row_count
             size += len(block.data)
             last_key = block.last_key
-        if not count:
+        if not row_count:
             return self.rows(limit)
-        page = msgspec.Raw(b"".join([_ARRAY_32, count.to_bytes(4), *parts]))
-        return page, (last_key if has_more else None)
+        page = msgspec.Raw(b"".join([_ARRAY_32, row_count.to_bytes(4), *parts]))
+        if has_more_blocks or self.changes:  # all changes come after this page
+            return page, last_key
+        return page, None
 
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `rows`, but read only the keys, from the index. Keys in the index have no CRC.
         Deletions may shorten the page.
         """
-        stored = self._stored_keys(limit + 1)
-        has_more = len(stored) > limit
+        stored = self._stored_keys(limit + 1)  # the extra key shows whether the database has more
+        has_more_stored = len(stored) > limit
         keys = stored[:limit]
-        last = keys[-1] if has_more else self.end
-        changes = {key: item for key, item in self.changes.items() if key <= last}
-        if changes:
-            unchanged = [key for key in keys if key not in changes]
-            written = [key for key, item in changes.items() if item]
+        page_end = keys[-1] if has_more_stored else self.end
+        page_changes = {key: item for key, item in self.changes.items() if key <= page_end}
+        if page_changes:
+            unchanged = [key for key in keys if key not in page_changes]
+            written = [key for key, item in page_changes.items() if item is not None]
             keys = sorted(unchanged + written)
-        if len(keys) > limit:
+        if len(keys) > limit:  # new keys have overfilled the page
             return keys[:limit], keys[limit - 1]
-        return keys, (last if has_more else None)
+        if has_more_stored:
+            return keys, page_end
+        return keys, None
 
     def _stored_keys(self, limit: int) -> list[bytes]:
         """Return the first keys in the database.
@@ -181,15 +192,23 @@ def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tu
     """
     with database.list_reader.transaction() as connection:
         meta = read_meta(connection, database.path)
-        earlier = database.looked_up
-        # The earlier sizes are sums over batches, so they are useless if any of their keys is not among the changes.
-        is_reusable = earlier.applied == meta.applied and earlier.keys <= changes.keys()
-        if not is_reusable:
-            earlier = LookedUp(applied=None, keys=set(), sizes=[])
-        stored_sizes = earlier.sizes + _stored_sizes(connection, list(changes.keys() - earlier.keys))
+        cached = _reusable_lookup(database.looked_up, meta.applied, changes)
+        new_keys = list(changes.keys() - cached.keys)
+        stored_sizes = cached.sizes + _stored_sizes(connection, new_keys)
         database.looked_up = LookedUp(meta.applied, set(changes), stored_sizes)
-    keys, size = _growth(changes, stored_sizes)
-    return meta.applied, meta.key_count + keys, meta.data_bytes + size
+    added_keys, added_bytes = _growth(changes, stored_sizes)
+    return meta.applied, meta.key_count + added_keys, meta.data_bytes + added_bytes
+
+
+def _reusable_lookup(previous: LookedUp, applied: LogId, changes: Mapping[bytes, Item | None]) -> LookedUp:
+    """Return the previous lookup if its sizes still hold, and otherwise an empty one.
+
+    A commit makes the sizes out of date. They are also useless if one of their keys is not among the
+    changes, because they are sums over batches, from which a single key cannot be subtracted.
+    """
+    if previous.applied == applied and previous.keys <= changes.keys():
+        return previous
+    return LookedUp(applied=None, keys=set(), sizes=[])
 
 
 def changes_from(layers: Sequence[Mapping[bytes, Item | None]], start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
@@ -204,17 +223,18 @@ def merged(rows: Iterator[Row], changes: Mapping[bytes, Item | None]) -> Iterato
     """Yield rows and changes in order. A change replaces the row of its key; a deletion (None)
     removes it.
     """
-    waiting = iter(sorted(changes))
-    key = next(waiting, None)
+    changed_keys = iter(sorted(changes))
+    changed_key = next(changed_keys, None)
     for row in rows:
-        while key is not None and key <= row[0]:
-            yield from _as_rows(key, changes[key])
-            key = next(waiting, None)
-        if row[0] not in changes:
+        stored_key = row[0]
+        while changed_key is not None and changed_key <= stored_key:
+            yield from _as_rows(changed_key, changes[changed_key])
+            changed_key = next(changed_keys, None)
+        if stored_key not in changes:
             yield row
-    while key is not None:
-        yield from _as_rows(key, changes[key])
-        key = next(waiting, None)
+    while changed_key is not None:  # the changes after the last stored key
+        yield from _as_rows(changed_key, changes[changed_key])
+        changed_key = next(changed_keys, None)
 
 
 def _as_rows(key: bytes, item: Item | None) -> tuple[Row, ...]:

@@ -43,14 +43,14 @@ class OpenViews:
         self._state_files = state_files
         self._reserved_file = reserved_file
         self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
-        self._held: list[weakref.ref[HeldDatabase]] = []
+        self._held_files: list[weakref.ref[HeldDatabase]] = []
 
     def add(self, view: DiskView) -> None:
         self._views = weakref.WeakSet([*self._views, view])  # a new set, because `count` takes no lock
 
     def add_held_file(self, held: HeldDatabase) -> None:
-        alive = [reference for reference in self._held if reference() is not None]
-        self._held = [*alive, weakref.ref(held)]
+        alive = [reference for reference in self._held_files if reference() is not None]
+        self._held_files = [*alive, weakref.ref(held)]
 
     def count(self) -> int:
         return sum(view.is_open for view in self._views)
@@ -62,8 +62,9 @@ class OpenViews:
 
     def hold_too_much(self, database: Database) -> bool:
         """Return whether the readers of views should continue from a copy."""
-        allowed = max((self._state_files.free_bytes() - BULK_RESERVE_BYTES) // 4, HELD_BACK_BYTES_MIN)
-        return database.wal.held.size > min(allowed, HELD_BACK_BYTES_MAX)
+        spare_bytes = self._state_files.free_bytes() - BULK_RESERVE_BYTES
+        allowed_bytes = min(max(spare_bytes // 4, HELD_BACK_BYTES_MIN), HELD_BACK_BYTES_MAX)
+        return database.wal.held.size > allowed_bytes
 
     def limit(self, database: Database, *, is_disk_nearly_full: bool) -> None:
         """Release views before the write-ahead log, or the checkpoint that follows, fills the disk.
@@ -74,32 +75,41 @@ class OpenViews:
         - The disk may lack the space for a checkpoint of the held frames. The views are cancelled, unless
           they hold very little, and a checkpoint is run at once.
         - There is space, but the log has grown too large. Each transfer continues from a copy of its held file.
-
-        A listing of keys is a reader too, and could prevent the checkpoint or the truncation. So `shrink`
-        is called with the lock of `list_reader`.
         """
         self._reserved_file.expire()
         held_bytes = database.wal.held.size
         if not held_bytes:
             if is_disk_nearly_full and database.wal.size():
-                with database.list_reader.lock:  # a listing prevents the truncation even if it holds no frame
-                    database.shrink()
+                _shrink_between_listings(database)
             return
         free_bytes = self._state_files.free_bytes()
         if free_bytes < held_bytes + BULK_RESERVE_BYTES:
             if held_bytes > HELD_BACK_BYTES_MIN:
                 self._revoke_all(held_bytes, free_bytes)
-            with database.list_reader.lock:  # a series of listings, as in a deletion, holds frames too
-                database.shrink()
-        elif self._held and self.hold_too_much(database):
-            self._reserved_file.release()
-            held_files = [reference() for reference in self._held]
-            for held_file in held_files:
-                if held_file is not None:
-                    held_file.let_go()
+            _shrink_between_listings(database)
+        elif self._held_files and self.hold_too_much(database):
+            self._let_go_of_held_files()
+
+    def _let_go_of_held_files(self) -> None:
+        """Release the reserved file, and let each transfer continue from a copy."""
+        self._reserved_file.release()
+        held_files = [reference() for reference in self._held_files]
+        for held_file in held_files:
+            if held_file is not None:
+                held_file.let_go()
 
     def _revoke_all(self, held_bytes: int, free_bytes: int) -> None:
         why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free_bytes >> 20} MiB free"
         for view in self.listed():
             logger.warning("a backup, digest or transfer is cancelled to free disk space: %s", why)
             view.revoke(why)
+
+
+def _shrink_between_listings(database: Database) -> None:
+    """Run a checkpoint and truncate the write-ahead log, while no listing of keys is running.
+
+    A listing is a reader too. It prevents the truncation even if it holds no frame, and a series of
+    listings, as in the deletion of a prefix, can keep frames held.
+    """
+    with database.list_reader.lock:
+        database.shrink()

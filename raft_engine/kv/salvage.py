@@ -5,10 +5,12 @@ row counts as intact if its own checksum matches. The table and its index are ea
 ends. Where the table cannot be walked, the index leads to the rows behind the damage, and gives the
 names of the keys that are lost.
 
-A flipped bit in the header of a page can cost several keys. At most 512 KiB of names are listed, and a
-key whose name is damaged is only counted. The later entries of the log are applied, so a later write
-restores a damaged key. If a full snapshot and the log have the same writes as the database,
-`--skip-damaged` reads those instead, and nothing is left out.
+A flipped bit in the header of a page can cost several keys. The missing keys are called *gaps*. At most
+512 KiB of their names are listed, and a key whose name is damaged is only counted. The log entries that
+follow the database's state are applied afterwards, so a later write to a missing key restores it.
+
+`--skip-damaged` needs none of this if a full snapshot and the log have the same writes as the database.
+It then reads those instead, and nothing is left out.
 
 Described in docs/disaster.md.
 """
@@ -66,17 +68,24 @@ class Gaps:
             operations = _operations_in(entry)
             written = {operation.key for operation in operations if operation.kind != CHECK}
             compared = [operation.key for operation in operations if operation.condition is not None]
-            if written and any(self._may_be_gap(store, key) for key in compared):
+            is_outcome_unknown = bool(written) and any(self._may_be_gap(store, key) for key in compared)
+            if is_outcome_unknown:
                 self.keys |= written
-                deletions = encode_operations([Delete(key) for key in written])
-                store.apply([make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, deletions)])
-                continue
-            result = store.apply([entry])[0]
-            if isinstance(result, Applied) and not result.duplicate:
-                self.keys -= written
+                store.apply([_deleting_instead(entry, written)])
+            else:
+                result = store.apply([entry])[0]
+                if isinstance(result, Applied) and not result.duplicate:
+                    self.keys -= written
 
     def _may_be_gap(self, store: KeyValueStore, key: bytes) -> bool:
+        """Return whether the key's value may be lost. While some gaps have no name, any absent key may be one of them."""
         return key in self.keys or (self.unnamed > 0 and store.get(key) is None)
+
+
+def _deleting_instead(entry: Entry, keys: set[bytes]) -> Entry:
+    """Return an entry that has the log id of `entry`, but only deletes `keys`."""
+    deletions = encode_operations([Delete(key) for key in keys])
+    return make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, deletions)
 
 
 def _operations_in(entry: Entry) -> list[WireOperation]:
@@ -100,18 +109,21 @@ def salvage(view: Pinned, target: Path) -> Gaps:
             copier = _Copier(view, builder, target)
             copier.copy_around(0)  # from the beginning of the table
             copier.copy_around(_ROWID_MAX)  # from its end
-            named = copier.follow_index() if builder.key_count < view.key_count else set()
+            are_keys_missing = builder.key_count < view.key_count
+            lost_keys = copier.follow_index() if are_keys_missing else set()
             builder.add_remembered(copier.remembered())
             builder.finish(view.last_applied)
     except (*ERRORS, OSError) as error:
         raise_translated(error, "saving the intact keys", target)
-    missing = view.key_count - builder.key_count
-    if missing <= 0:
+    missing_count = view.key_count - builder.key_count
+    if missing_count <= 0:
         return Gaps(set(), unnamed=0)
-    return Gaps(named, unnamed=max(0, missing - len(named)))
+    return Gaps(lost_keys, unnamed=max(0, missing_count - len(lost_keys)))
 
 
 class _Copier:
+    """Reads what it can from a damaged database, and adds the intact rows to a `Builder`."""
+
     def __init__(self, view: Pinned, builder: Builder, path: Path) -> None:
         self._view = view
         self._builder = builder
@@ -120,35 +132,42 @@ class _Copier:
     def copy_around(self, rowid: int) -> None:
         """Copy the rows on both sides of a place in the table, up to damage or to rows that are copied already."""
         for statement in (_FORWARD, _BACKWARD):
-            for row in filter(self._is_intact, paced(self._readable(statement, rowid))):
-                if self._builder.has(row[0]):
+            for key, value, revision, _crc in filter(self._is_intact, paced(self._readable(statement, rowid))):
+                if self._builder.has(key):
                     break
-                self._builder.add_items([row[:3]])
+                self._builder.add_items([(key, value, revision)])
 
     def follow_index(self) -> set[bytes]:
         """Copy the rows that only the index leads to, and return the keys in the index that have no
         intact row.
         """
-        lost = set()
+        without_row = set()
         for direction in _DIRECTIONS:
-            for key, rowid in paced(self._readable(f"SELECT key, rowid FROM items ORDER BY key {direction}")):  # noqa: S608 (a constant)
+            statement = f"SELECT key, rowid FROM items ORDER BY key {direction}"  # noqa: S608 (a constant)
+            for key, rowid in paced(self._readable(statement)):
                 if not isinstance(key, bytes) or self._builder.has(key):
                     continue
-                if any(map(self._is_intact, self._readable(f"{_ITEMS} = ?", rowid))):
-                    self.copy_around(rowid)  # if the row has another key, only the index is altered
+                if self._has_intact_row(rowid):
+                    # The row may have another key. Then the damage is in the index, and `key` is not a lost key.
+                    self.copy_around(rowid)
                 else:
-                    lost.add(key)
-        return {key for key in lost if not self._builder.has(key)}
+                    without_row.add(key)
+        # A later `copy_around` may have reached the row of such a key after all.
+        return {key for key in without_row if not self._builder.has(key)}
+
+    def _has_intact_row(self, rowid: int) -> bool:
+        return any(map(self._is_intact, self._readable(f"{_ITEMS} = ?", rowid)))
 
     def remembered(self) -> list[Remembered]:
         """Return the intact results of commands with idempotency keys, oldest first."""
-        found = {}
+        by_key = {}
         for direction in _DIRECTIONS:
             for row in self._readable(f"SELECT * FROM remembered ORDER BY number {direction}"):  # noqa: S608 (a constant)
                 with suppress(Damaged):
                     numbered = checked_remembered(row, self._path)
-                    found[numbered.known.key] = numbered
-        return [numbered.known for numbered in sorted(found.values(), key=lambda numbered: numbered.number)]
+                    by_key[numbered.known.key] = numbered
+        oldest_first = sorted(by_key.values(), key=lambda numbered: numbered.number)
+        return [numbered.known for numbered in oldest_first]
 
     def _is_intact(self, row: Any) -> bool:
         """Return whether the checksum of a row matches, and its revision is possible.

@@ -75,30 +75,37 @@ def encode_state(view: View) -> Iterator[bytes]:
 def begins_stream(chunk: bytes) -> bool:
     """Return whether a snapshot's first chunk begins with the head of a stream."""
     with suppress(*UNREADABLE):
-        return isinstance(_decode(next(_blocks([chunk]), b"")), Head)
+        first_block = next(_blocks([chunk]), b"")
+        return isinstance(_decode(first_block), Head)
     return False
 
 
 def as_of(last_log_id: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield a stream with another last log id, as the first state of another cluster.
+    """Yield the stream with another last log id in its head, so that it can be the first state of another cluster.
 
     Raises:
         Damaged, NewerFormat: The data does not begin like a stream.
     """
     where = f"state for {last_log_id}"
-    following = iter(chunks)
-    # Collect chunks until they hold the head's length, and then the whole head.
-    begun = bytearray()
-    while len(begun) < LENGTH.size or len(begun) < LENGTH.size + LENGTH.unpack_from(begun)[0]:
-        chunk = next(following, None)
-        if chunk is None or len(begun) > BLOCK_BYTES_MAX:
+    remaining_chunks = iter(chunks)
+    beginning = bytearray()
+    while (head_end := _end_of_first_block(beginning)) is None:
+        chunk = next(remaining_chunks, None)
+        if chunk is None or len(beginning) > BLOCK_BYTES_MAX:
             raise Damaged("its header is incomplete", path=where)
-        begun += chunk
-    end = LENGTH.size + LENGTH.unpack_from(begun)[0]
+        beginning += chunk
     with decoding("it", path=where):
-        head = _decode_head(bytes(begun[LENGTH.size : end]), where)
-    yield framed(msgspec.structs.replace(head, last_log_id=last_log_id)) + begun[end:]
-    yield from following
+        head = _decode_head(bytes(beginning[LENGTH.size : head_end]), where)
+    yield framed(msgspec.structs.replace(head, last_log_id=last_log_id)) + beginning[head_end:]
+    yield from remaining_chunks
+
+
+def _end_of_first_block(data: bytearray) -> int | None:
+    """Return the offset at which the first block ends, or None if `data` does not hold all of that block."""
+    if len(data) < LENGTH.size:
+        return None
+    end: int = LENGTH.size + LENGTH.unpack_from(data)[0]
+    return end if end <= len(data) else None
 
 
 def encode_body(view: View) -> Iterator[bytes]:
@@ -140,6 +147,7 @@ def decode_blocks(chunks: Iterable[bytes], last_log_id: LogId) -> Iterator[KeyBl
 
 
 def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> Iterator[KeyBlock | RememberedBlock]:
+    """Decode the head, and yield the blocks of the body while checking their order and their counts against it."""
     head = _decode_head(next(blocks, b""), where)
     if head.last_log_id != last_log_id:
         raise Damaged(
@@ -149,8 +157,8 @@ def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> 
     last_key = b""
     for block in map(_decode, blocks):
         if isinstance(block, KeyBlock):
-            keys = [last_key, *[row[0] for row in block.rows]]
-            if any(map(operator.ge, keys, keys[1:])):  # a key is not below the next one
+            keys = [last_key, *[row[0] for row in block.rows]]  # the order must also hold between blocks
+            if not _is_strictly_ascending(keys):
                 raise Damaged("the snapshot's keys are not in order", path=where)
             last_key = keys[-1]
             key_count += len(block.rows)
@@ -159,6 +167,15 @@ def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> 
         else:
             raise Damaged("it has a second header", path=where)
         yield block
+    _require_counts(head, key_count, remembered_count, where)
+
+
+def _is_strictly_ascending(keys: list[bytes]) -> bool:
+    return all(map(operator.lt, keys, keys[1:]))
+
+
+def _require_counts(head: Head, key_count: int, remembered_count: int, where: str) -> None:
+    """Check that the body has as many keys and idempotency keys as the head announces."""
     if (key_count, remembered_count) != (head.key_count, head.remembered_count):
         keys_found = f"{key_count} of {head.key_count} keys"
         remembered_found = f"{remembered_count} of {head.remembered_count} idempotency keys"
@@ -166,6 +183,7 @@ def _checked_blocks(blocks: Iterator[bytes], last_log_id: LogId, where: str) -> 
 
 
 def _decode_head(block: bytes, where: str) -> Head:
+    """Return the head in a block. The version is read first, because another version may have other field types."""
     version = _decode_version(block)[1]
     if version != STREAM_VERSION:
         raise NewerFormat(f"it has format {version}; this program reads {STREAM_VERSION}", path=where)
@@ -189,7 +207,7 @@ def _blocks(chunks: Iterable[bytes]) -> Iterator[bytes]:
     buffer = bytearray()
     for chunk in chunks:
         if not buffer and _is_one_block(chunk):
-            yield chunk[LENGTH.size :]
+            yield chunk[LENGTH.size :]  # this saves the copy into the buffer
             continue
         buffer += chunk
         offset = 0

@@ -5,18 +5,24 @@
     meta         one row: format, applied log id, counts, the ends of the window, CRC-32, cluster id
 
 The results in `remembered` are numbered in the order of their commands. The *window* is the range of the
-numbers that are still kept. Format 1 has neither page checksums nor the cluster id.
+numbers that are still kept.
 
-The `crc` of an item covers its key and value, and uses its revision as the initial value. The `crc` of
-a remembered result covers its key, fingerprint and result, and uses its number as the initial value.
-The `crc` of the single row of `meta` covers the fields from `format` to `window_to`, as text. `term`,
-`node_id` and `log_index` identify the last applied entry, and are written in the same transaction as
-that entry's effect.
+Each row has a `crc`:
 
-In format 2, the last 8 bytes of each page are the checksum of SQLite's checksum VFS, and byte 20 of the
-file is 8. `cluster_id` is empty until the first write that knows it. Each commit removes up to 256 free
-pages (`auto_vacuum = FULL`), whereas the first commit of 0.4.0 removes all of them. In format 1, which
-releases up to 0.3.0 write, free pages stay in the file.
+    items        covers the key and the value, with the revision as its initial value
+    remembered   covers the key, the fingerprint and the result, with the number as its initial value
+    meta         covers the fields from `format` to `window_to`, as text
+
+In `meta`, the fields `term`, `node_id` and `log_index` identify the last applied entry. They are written in
+the same transaction as that entry's effect. `cluster_id` is empty until the first write that knows it.
+
+There are two formats:
+
+- Format 1, which releases up to 0.3.0 write, has neither page checksums nor the cluster id. Its free pages
+  stay in the file.
+- In format 2, the last 8 bytes of each page are the checksum of SQLite's checksum VFS. Byte 20 of the file,
+  which gives the reserved bytes of a page, is therefore 8. Each commit removes up to 256 free pages
+  (`auto_vacuum = FULL`). Release 0.4.0 has no such limit, so its first commit removes all of them.
 """
 
 from __future__ import annotations
@@ -65,6 +71,7 @@ TABLES: Final = (
         log_index INTEGER NOT NULL, key_count INTEGER NOT NULL, data_bytes INTEGER NOT NULL, window_from INTEGER NOT NULL,
         window_to INTEGER NOT NULL, crc INTEGER NOT NULL, cluster_id TEXT NOT NULL)""",
 )
+_FIELDS_PER_ITEM: Final = 4
 _ROWS_FROM: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? ORDER BY key"
 _ROWS_BETWEEN: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? AND key < ? ORDER BY key"
 _encode_result = msgspec.msgpack.Encoder().encode
@@ -128,17 +135,18 @@ def read_rows(connection: apsw.Connection, path: Path, start: bytes = b"", end: 
         rows: Iterator[Any] = (
             cursor.execute(_ROWS_FROM, (start,)) if end is None else cursor.execute(_ROWS_BETWEEN, (start, end))
         )
-        previous = None
+        previous_key: bytes | None = None
         for key, value, revision, crc in rows:
             try:
-                is_intact = crc == crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`
+                is_intact = crc == crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`, inlined for speed
             except TypeError:
                 is_intact = False
             if not is_intact:
                 checked_item(key, value, revision, crc, path)  # raises the error that names the key
-            if key < start or key == previous:  # from the second row on, `start` is the previous key
+            is_in_order = key >= start if previous_key is None else key > previous_key
+            if not is_in_order:
                 raise damaged_database("the keys of the database are not in order", path)
-            start = previous = key
+            previous_key = key
             yield key, value, revision
     finally:
         cursor.close(force=True)  # a traceback would keep the cursor, and so the transaction, open
@@ -154,7 +162,9 @@ def new_format() -> int:
 
 def tables_of(version: int) -> list[str]:
     """Return the statements that create the tables of a format."""
-    return [table.replace(", cluster_id TEXT NOT NULL", "") if version == UNCHECKED_FORMAT else table for table in TABLES]
+    if version == UNCHECKED_FORMAT:
+        return [table.replace(", cluster_id TEXT NOT NULL", "") for table in TABLES]
+    return list(TABLES)
 
 
 def create_tables(connection: apsw.Connection) -> None:
@@ -171,28 +181,30 @@ def write_items(connection: apsw.Connection, changes: Mapping[bytes, Item | None
     deletes the key.
     """
     keys = sorted(changes)  # adjacent keys share pages
-    key_count = data_bytes = 0
+    added_keys = added_bytes = 0
     for start in range(0, len(keys), ROWS_PER_STATEMENT):
-        part = keys[start : start + ROWS_PER_STATEMENT]
-        old_count, old_bytes = size_of(connection, part)
-        key_count -= old_count
-        data_bytes -= old_bytes
-        rows: list[Field] = []
-        gone: list[Field] = []
-        for key in part:
+        batch = keys[start : start + ROWS_PER_STATEMENT]
+        # Subtract every stored row of the batch here, and add every written row below.
+        old_count, old_bytes = size_of(connection, batch)
+        added_keys -= old_count
+        added_bytes -= old_bytes
+        written_fields: list[Field] = []  # the rows, one after another
+        deleted_keys: list[Field] = []
+        for key in batch:
             item = changes[key]
             if item is None:
-                gone.append(key)
+                deleted_keys.append(key)
             else:
                 value, revision = item
-                rows += (key, value, revision, crc32(value, crc32(key, revision & 0xFFFFFFFF)))  # `item_crc`
-                key_count += 1
-                data_bytes += len(key) + len(value)
-        if rows:
-            connection.execute(_upsert(len(rows) // 4), rows)
-        if gone:
-            connection.execute(_delete(len(gone)), gone)
-    return key_count, data_bytes
+                crc = crc32(value, crc32(key, revision & 0xFFFFFFFF))  # `item_crc`, inlined for speed
+                written_fields += (key, value, revision, crc)
+                added_keys += 1
+                added_bytes += len(key) + len(value)
+        if written_fields:
+            connection.execute(_upsert(len(written_fields) // _FIELDS_PER_ITEM), written_fields)
+        if deleted_keys:
+            connection.execute(_delete(len(deleted_keys)), deleted_keys)
+    return added_keys, added_bytes
 
 
 def write_remembered(connection: apsw.Connection, rows: Sequence[Numbered]) -> None:
@@ -239,10 +251,11 @@ def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -
     row = connection.execute("SELECT * FROM meta WHERE only = 1").get
     if row is None:
         raise damaged_database("the applied log id is missing", path)
-    fields = row[1:9]
+    fields = row[1:9]  # from `format` to `window_to`
     crc = row[9] if len(row) > 9 else None
     cluster_id = str(row[10]) if len(row) > 10 else ""  # format 1 lacks this column
-    if not all(isinstance(field, int) for field in fields) or crc != _fields_crc(fields):
+    is_intact = all(isinstance(field, int) for field in fields) and crc == _fields_crc(fields)
+    if not is_intact:
         raise damaged_database("the row with the applied log id is altered", path)
     version, term, node_id, index, key_count, data_bytes, window_from, window_to = fields
     if version > FORMAT:

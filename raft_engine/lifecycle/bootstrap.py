@@ -4,11 +4,12 @@
     prepared   each stores the cluster id and the first configuration, durably
     started    once all have prepared, the decision is final: all are started, and elections begin
 
-The configuration contains incarnations, so it can only name nodes without data. A directory that
-was wiped has another incarnation, and is not mistaken for the directory that prepared. The attempt
-ends if a node already belongs to a started cluster. Repeating an interrupted attempt with the same
-members completes the attempt. If a member prepared but missed the start, the leader replicates to
-it as to any follower.
+The *first configuration* lists the initial members with their incarnations, and can name only nodes
+without data. A wiped directory has another incarnation, so it is not mistaken for the one that prepared.
+
+An attempt ends if a node already belongs to another started cluster. An interrupted attempt is completed
+by repeating it with the same members. If a member prepared but missed the start, the leader replicates
+to it as to any follower.
 Source: docs/internals/design.md.
 """
 
@@ -122,18 +123,20 @@ class BootstrapResponder:
             self._enter(BootstrapState.BLANK, "", EMPTY_MEMBERSHIP)
         return self._reply()
 
-    def _enter(self, state: BootstrapState, cluster_id: str, first: Membership) -> None:
-        self.save(msgspec.structs.replace(self.identity(), bootstrap_state=state, cluster_id=cluster_id, membership=first))
+    def _enter(self, state: BootstrapState, cluster_id: str, membership: Membership) -> None:
+        identity = self.identity()
+        self.save(msgspec.structs.replace(identity, bootstrap_state=state, cluster_id=cluster_id, membership=membership))
 
     def _reply(self, error: str = "") -> BootstrapReply:
         identity = self.identity()
-        first = identity.membership if identity.bootstrap_state is not BootstrapState.BLANK else None
+        # The stored state counts here: a node that got its log from a leader may never have prepared.
+        has_prepared = identity.bootstrap_state is not BootstrapState.BLANK
         return BootstrapReply(
             node_id=identity.node_id,
             incarnation=identity.incarnation,
             state=bootstrap_state(identity),
             cluster_id=identity.cluster_id,
-            membership=first,
+            membership=identity.membership if has_prepared else None,
             error=error,
         )
 
@@ -165,20 +168,34 @@ async def initialise(
     """
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {listed(sorted(members))}")
-    replies = await _ask_all(members, BootstrapQuery(cluster), ask)
-    answers = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
-    started = started_without(answers[me], answers) if me in answers else []
-    if started:
-        raise NotAllowed(f"{names(started)} already in a started cluster")
-    if refusals := _refusals(replies):
-        raise InitializeError("member_unreachable", _each(refusals), "start the node or correct its raft address")
-    if all(reply.state is BootstrapState.BLANK for reply in answers.values()):
+    replies = await _query_members(cluster, me, members, ask)
+    if all(reply.state is BootstrapState.BLANK for reply in replies.values()):
         where = await in_thread(data_elsewhere)
         if where:
             raise NotAllowed(where, ELSEWHERE_HINT)
-    cluster_id, membership = _decide(answers, members)
-    await _prepare_all(cluster, cluster_id, membership, answers, ask)
+        cluster_id, membership = _new_attempt(replies, members)
+    else:
+        cluster_id, membership = _unfinished_attempt(replies, members)
+    await _prepare_all(cluster, cluster_id, membership, replies, ask)
     await _start_all(cluster, cluster_id, me, membership, ask)
+
+
+async def _query_members(
+    cluster: str, me: NodeId, members: Mapping[NodeId, NodeAddress], ask: Ask
+) -> dict[NodeId, BootstrapReply]:
+    """Return every member's reply to a query.
+
+    Raises:
+        InitializeError: A member belongs to a cluster that has started without this node, or a member
+            refuses or does not answer.
+    """
+    outcomes = await _ask_all(members, BootstrapQuery(cluster), ask)
+    replies = _replies_among(outcomes)
+    if me in replies and (started := started_without(replies[me], replies)):
+        raise NotAllowed(f"{names(started)} already in a started cluster")
+    if refusals := _refusals(outcomes):
+        raise InitializeError("member_unreachable", _each(refusals), "start the node or correct its raft address")
+    return replies
 
 
 def started_without(own_reply: BootstrapReply, replies: Mapping[NodeId, BootstrapReply]) -> list[NodeId]:
@@ -187,8 +204,11 @@ def started_without(own_reply: BootstrapReply, replies: Mapping[NodeId, Bootstra
     `own_reply` is this node's answer to the query. Another incarnation of the node does not count as the node.
     """
     me = PeerId(own_reply.node_id, own_reply.incarnation)
-    firsts = {node_id: replies[node_id].membership for node_id in _started(replies)}
-    return sorted(node_id for node_id, first in firsts.items() if first is None or not first.is_voter(me))
+    return sorted(node_id for node_id in _started(replies) if not _has_voter(replies[node_id].membership, me))
+
+
+def _has_voter(membership: Membership | None, peer: PeerId) -> bool:
+    return membership is not None and membership.is_voter(peer)
 
 
 async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
@@ -202,9 +222,8 @@ async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
     if bootstrap_state(identity) is BootstrapState.BLANK:
         return
     members = identity.membership.nodes
-    replies = await _ask_all(members, BootstrapQuery(cluster), ask)
-    answers = {node_id: reply for node_id, reply in replies.items() if isinstance(reply, BootstrapReply)}
-    started = [node_id for node_id in _started(answers) if answers[node_id].cluster_id == identity.cluster_id]
+    replies = _replies_among(await _ask_all(members, BootstrapQuery(cluster), ask))
+    started = [node_id for node_id in _started(replies) if replies[node_id].cluster_id == identity.cluster_id]
     if started:
         detail = f"{names(started)} already started in this cluster"
         raise NotAllowed(detail, "to finish forming the cluster, repeat init with the same members")
@@ -237,21 +256,25 @@ async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str,
     return PeerId(node_id, reply.incarnation)
 
 
-def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]) -> tuple[str, Membership]:
-    """Return the cluster id and the first configuration. Both are new, unless an unfinished attempt
-    has already chosen them.
+def _new_attempt(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]) -> tuple[str, Membership]:
+    """Return a new cluster id and the first configuration, for members that are all blank."""
+    peers = [PeerId(node_id, reply.incarnation) for node_id, reply in replies.items()]
+    return secrets.token_hex(CLUSTER_ID_BYTES), uniform(peers, dict(members))
+
+
+def _unfinished_attempt(
+    replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]
+) -> tuple[str, Membership]:
+    """Return the cluster id and the first configuration of the earlier attempt that left some members not blank.
 
     Raises:
-        InitializeError: A member is prepared or has started, and its attempt cannot be completed with these members.
+        InitializeError: That attempt is finished, or cannot be completed with these members.
     """
-    begun = {node_id: reply for node_id, reply in replies.items() if reply.state is not BootstrapState.BLANK}
-    if not begun:
-        peers = [PeerId(node_id, reply.incarnation) for node_id, reply in replies.items()]
-        return secrets.token_hex(CLUSTER_ID_BYTES), uniform(peers, dict(members))
-    started = sorted(_started(begun))
+    not_blank = {node_id: reply for node_id, reply in replies.items() if reply.state is not BootstrapState.BLANK}
+    started = sorted(_started(not_blank))
     # One reply stands for the earlier attempt: that of a started member, if there is one.
-    attempt = begun[started[0]] if started else next(iter(begun.values()))
-    is_one_attempt = all(reply.cluster_id == attempt.cluster_id for reply in begun.values())
+    attempt = not_blank[started[0]] if started else next(iter(not_blank.values()))
+    is_one_attempt = all(reply.cluster_id == attempt.cluster_id for reply in not_blank.values())
     is_unfinished = len(started) < len(members)
     if is_one_attempt and is_unfinished and _names_exactly(attempt.membership, replies, members):
         assert attempt.membership is not None
@@ -259,7 +282,7 @@ def _decide(replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, N
     if started:
         raise NotAllowed(f"{names(started)} already in a started cluster")
     raise InitializeError(
-        "prepared_for_another", f"{names(sorted(begun))} prepared for a different set of initial members", ABORT_HINT
+        "prepared_for_another", f"{names(sorted(not_blank))} prepared for a different set of initial members", ABORT_HINT
     )
 
 
@@ -267,8 +290,8 @@ def _names_exactly(
     membership: Membership | None, replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]
 ) -> bool:
     """Return whether `membership` names exactly these members with their current incarnations."""
-    present = {node_id: reply.incarnation for node_id, reply in replies.items()}
-    return membership is not None and membership.configs == (present,) and membership.nodes == dict(members)
+    incarnations = {node_id: reply.incarnation for node_id, reply in replies.items()}
+    return membership is not None and membership.configs == (incarnations,) and membership.nodes == dict(members)
 
 
 async def _prepare_all(
@@ -276,17 +299,17 @@ async def _prepare_all(
 ) -> None:
     """Prepare all members. If one refuses, undo the preparation of those that were blank `before`, and raise."""
     request = BootstrapPrepare(cluster, cluster_id, membership)
-    replies = await _ask_all(membership.nodes, request, ask)
-    refusals = _refusals(replies)
+    outcomes = await _ask_all(membership.nodes, request, ask)
+    refusals = _refusals(outcomes)
     if not refusals:
         return
-    were_blank = {
+    newly_prepared = {
         node_id: address
         for node_id, address in membership.nodes.items()
         if before[node_id].state is BootstrapState.BLANK and node_id not in refusals
     }
-    await _ask_all(were_blank, BootstrapAbort(cluster, cluster_id), ask)
-    if any(isinstance(replies[node_id], TransportError) for node_id in refusals):
+    await _ask_all(newly_prepared, BootstrapAbort(cluster, cluster_id), ask)
+    if any(isinstance(outcomes[node_id], TransportError) for node_id in refusals):
         raise InitializeError("member_unreachable", _each(refusals), "fix that, then repeat init")
     raise InitializeError("prepared_for_another", _each(refusals), ABORT_HINT)
 
@@ -311,7 +334,9 @@ async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Memb
 async def _ask_all(
     members: Mapping[NodeId, NodeAddress], request: BootstrapRequest, ask: Ask
 ) -> dict[NodeId, BootstrapReply | TransportError]:
-    async def one(node_id: NodeId, address: str) -> BootstrapReply | TransportError:
+    """Send the request to all members at once. Return each member's outcome: its reply, or why there is none."""
+
+    async def ask_one(node_id: NodeId, address: str) -> BootstrapReply | TransportError:
         try:
             reply = await ask(address, request)
         except TransportError as error:
@@ -320,18 +345,26 @@ async def _ask_all(
             return TransportError(f"node {reply.node_id} answers at {address}")
         return reply
 
-    replies = await asyncio.gather(*(one(node_id, address.raft) for node_id, address in members.items()))
-    return dict(zip(members, replies, strict=True))
+    outcomes = await asyncio.gather(*(ask_one(node_id, address.raft) for node_id, address in members.items()))
+    return dict(zip(members, outcomes, strict=True))
+
+
+def _replies_among(outcomes: Mapping[NodeId, BootstrapReply | TransportError]) -> dict[NodeId, BootstrapReply]:
+    return {node_id: outcome for node_id, outcome in outcomes.items() if isinstance(outcome, BootstrapReply)}
 
 
 def _started(replies: Mapping[NodeId, BootstrapReply]) -> list[NodeId]:
     return [node_id for node_id, reply in replies.items() if reply.state is BootstrapState.STARTED]
 
 
-def _refusals(replies: Mapping[NodeId, BootstrapReply | TransportError]) -> dict[NodeId, str]:
+def _refusals(outcomes: Mapping[NodeId, BootstrapReply | TransportError]) -> dict[NodeId, str]:
     """Return the reason for each node that has refused or has not answered."""
-    reasons = {node: str(reply) if isinstance(reply, TransportError) else reply.error for node, reply in replies.items()}
-    return {node: why for node, why in reasons.items() if why}
+    refusals: dict[NodeId, str] = {}
+    for node_id, outcome in outcomes.items():
+        reason = str(outcome) if isinstance(outcome, TransportError) else outcome.error
+        if reason:
+            refusals[node_id] = reason
+    return refusals
 
 
 def _each(reasons: Mapping[NodeId, str]) -> str:

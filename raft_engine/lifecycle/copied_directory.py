@@ -17,6 +17,8 @@ So the node detects that its directory is a copy (`storage/identity`), and its p
     a peer knows a later run  the node is fenced permanently, and only a new incarnation can rejoin
     the cluster was replaced  the node is fenced in the same way
 
+A *boot* is one start of a node on its directory. A *fenced* node is one that is excluded permanently.
+
 Source: docs/internals/design.md.
 """
 
@@ -41,7 +43,7 @@ from raft_engine.transport.rollback_detection import Boots
 from raft_engine.types.bootstrap import BootstrapQuery, Recollection
 from raft_engine.types.hard_state import HardState
 from raft_engine.types.hints import Hint, run
-from raft_engine.types.ids import Boot, PeerId
+from raft_engine.types.ids import Boot, NodeId, PeerId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.metrics import Alarm, RaftMetrics
 
@@ -88,42 +90,32 @@ class CopiedDirectory:
         return "its data directory was copied" + (" from a running node" if identity.copied is Copied.RUNNING else "")
 
     def alarms(self) -> list[Alarm]:
-        """Return the alarms about the directory."""
+        """Return the most serious alarm about the directory, if there is one."""
         node_id = self.me.node_id
         identity = self._data_dir.identity
         if identity.superseded_by:
-            hint = Hint(
-                "its data is kept, and may hold writes that the new cluster lacks (docs/disaster.md)",
-                "to bring this machine into that cluster, stop the node",
-                run_here("then", "raft-engine new-cluster --config node.toml --join", identity.superseded_by),
-            )
-            return [Alarm("superseded", identity.fenced, hint, node_id)]
-        refused_by = self._boots.refused_by  # each peer's reason; that of the lowest peer is shown
-        why_older = refused_by[min(refused_by)] if refused_by else identity.fenced
+            return [_superseded_alarm(node_id, identity.fenced, identity.superseded_by)]
+        refused_by = self._boots.refused_by
+        why_older = _reason_of_lowest_peer(refused_by) if refused_by else identity.fenced
         if why_older:
-            hint = Hint(
-                "stop this node and restore the directory that it last ran on",
-                run("if the leader still reports this node as fenced", "raftctl trigger transfer-leader"),
-                "if that directory is lost, bring up a quorum of the other voters, "
-                "move this data directory away (add .lost to its name), start it with an empty one",
-                run("then", "raftctl rejoin-node", node_id),
-                run("without such a quorum", "raftctl recover plan"),
-            )
-            return [Alarm("older_copy", why_older, hint, node_id)]
+            return [_older_copy_alarm(node_id, why_older)]
         displaced_by = self._boots.displaced_by
         if displaced_by:
-            return [Alarm("displaced", displaced_by[min(displaced_by)], DISPLACED_HINT.format(node=node_id), node_id)]
+            return [Alarm("displaced", _reason_of_lowest_peer(displaced_by), DISPLACED_HINT.format(node=node_id), node_id)]
         if identity.copied is not Copied.NO and self._waits_for:
-            detail = f"node {node_id} is excluded: {self.excluded}; it waits for {self._waits_for}"
-            place = ["--config", "node.toml"] if here().is_service else [str(self._data_dir.path)]
-            hint = Hint(
-                "start the named nodes, if they are stopped",
-                "if this is the newest copy, and a voter that it waits for is lost permanently or runs on a copy too "
-                "(or no voter is named): stop this node",
-                run_here("then", "raft-engine accept-copy", *place),
-            )
-            return [Alarm("copied_directory", detail, hint, node_id)]
+            return [self._unconfirmed_copy_alarm(node_id)]
         return []
+
+    def _unconfirmed_copy_alarm(self, node_id: NodeId) -> Alarm:
+        detail = f"node {node_id} is excluded: {self.excluded}; it waits for {self._waits_for}"
+        arguments = ["--config", "node.toml"] if here().is_service else [str(self._data_dir.path)]
+        hint = Hint(
+            "start the named nodes, if they are stopped",
+            "if this is the newest copy, and a voter that it waits for is lost permanently or runs on a copy too "
+            "(or no voter is named): stop this node",
+            run_here("then", "raft-engine accept-copy", *arguments),
+        )
+        return Alarm("copied_directory", detail, hint, node_id)
 
     def contacted(self, peer: PeerId) -> None:
         """Record that a member has connected to this node."""
@@ -156,10 +148,10 @@ class CopiedDirectory:
         """Ask the other voters until they confirm the state of this copy; then let the engine
         participate.
         """
-        since = asyncio.get_running_loop().time()
+        begun = asyncio.get_running_loop().time()
         while is_running():
             verdict = await self._ask_all(raft)
-            waited_s = asyncio.get_running_loop().time() - since
+            waited_s = asyncio.get_running_loop().time() - begun
             if verdict.outdated:
                 await self.fence(raft, verdict.outdated)
                 return
@@ -168,7 +160,8 @@ class CopiedDirectory:
                 await raft.confirm_copy(verdict.hard_state)
                 await in_thread(self._data_dir.confirm_copy)
                 return
-            if verdict.waits_for != self._waits_for and waited_s > ASK_AGAIN_S:
+            # A wait is reported only once it has lasted, and again whenever its reason changes.
+            if waited_s > ASK_AGAIN_S and verdict.waits_for != self._waits_for:
                 self._waits_for = verdict.waits_for
                 logger.warning("this node is excluded: %s; it waits for %s", self.excluded, verdict.waits_for)
             await asyncio.sleep(ASK_AGAIN_S)
@@ -176,28 +169,38 @@ class CopiedDirectory:
     async def _ask_all(self, raft: Raft) -> Verdict:
         """Ask the other voters in two rounds, and return the verdict on this copy.
 
-        The first round only asks. If its answers suffice, the second round claims the node's place
-        for this boot. From then on, the voters refuse the original from which this copy was made.
-
-        A copy that knows no other voter has nobody to ask. It is judged without answers, unless a
-        member connects to it: the cluster may then have voters that the copy does not know.
+        The first round only asks. If its answers would let the node participate, `_claim_place` makes the second.
         """
         own_boot = self._data_dir.identity.boots[0]
         metrics = raft.metrics()
         answers = await self._answers(metrics, claimed_boot=None)
         if not self._knows_other_voters(metrics, answers):
-            if await self._is_alone():
-                return self.judge(metrics, {})
-            return self._waiting_for_operator()
+            return await self._judge_without_voters(metrics)
         verdict = self.judge(metrics, answers)
-        if verdict.hard_state is None:
+        if verdict.hard_state is None:  # the copy must wait, or is outdated
             return verdict
+        return await self._claim_place(raft.metrics(), own_boot)
 
-        metrics = raft.metrics()
+    async def _claim_place(self, metrics: RaftMetrics, own_boot: Boot) -> Verdict:
+        """Ask the voters again, claiming the node's place for this boot, and judge the copy by these answers alone.
+
+        From then on, the voters refuse the original from which this copy was made.
+        """
         answers = await self._answers(metrics, claimed_boot=own_boot)
         if not self._knows_other_voters(metrics, answers):
             return self._waiting_for_operator()
         return self.judge(metrics, answers)
+
+    async def _judge_without_voters(self, metrics: RaftMetrics) -> Verdict:
+        """Return the verdict on a copy that knows no other voter, and so has nobody to ask.
+
+        If a member connects to it, the cluster may have voters that the copy does not know. Otherwise
+        the node is alone, and is judged without answers.
+        """
+        is_contacted = await wait_set(self._contacted, ALONE_S)
+        if is_contacted:
+            return self._waiting_for_operator()
+        return self.judge(metrics, {})
 
     def _knows_other_voters(self, metrics: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> bool:
         """Return whether this node's configurations, or those in the answers, name a voter to ask."""
@@ -212,28 +215,33 @@ class CopiedDirectory:
     async def _answers(self, metrics: RaftMetrics, claimed_boot: Boot | None) -> dict[PeerId, Recollection]:
         """Ask each voter of every known configuration once, and return the answers.
 
-        An answer may name further voters, which are then asked too. A claim also goes to the
-        learners, because they may become voters later. The peers of `_met_peers` are asked as well,
-        but their answers are returned only if they turn out to be among those voters or learners.
+        Three groups of peers are asked:
+
+        - The voters, including any further voters that an answer names.
+        - With a `claimed_boot`, the learners too, because they may become voters later.
+        - The peers of `_met_peers`. Their answers are returned only if they also belong to another group.
         """
         configurations = self.known(metrics)
         met_peers = self._met_peers(metrics)
-        addresses = dict(met_peers)
-        addresses.update(_addresses(configurations))  # a configuration overrides the place where a peer was met
-        needed = voters_to_ask(self.me, configurations, {})
+        addresses = met_peers | _addresses(configurations)  # a configuration overrides the address where a peer was met
+        relevant_peers = voters_to_ask(self.me, configurations, {})
         if claimed_boot is not None:
-            needed |= others_to_tell(self.me, configurations)
+            relevant_peers |= others_to_tell(self.me, configurations)
         answers: dict[PeerId, Recollection] = {}
         asked: set[PeerId] = set()
-        while batch := sorted(needed.union(met_peers) - asked):
-            asked.update(batch)
-            replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claimed_boot) for peer in batch))
-            answers |= {peer: reply for peer, reply in zip(batch, replies, strict=True) if reply is not None}
-            for reply in answers.values():
-                for peer, address in _addresses((reply.committed_membership, reply.membership)).items():
-                    addresses.setdefault(peer, address)  # an answer only adds the addresses that are missing
-            needed |= voters_to_ask(self.me, configurations, answers)
-        return {peer: answer for peer, answer in answers.items() if peer in needed}
+        while not_yet_asked := sorted(relevant_peers.union(met_peers) - asked):
+            asked.update(not_yet_asked)
+            answers |= await self._ask_each(not_yet_asked, addresses, claimed_boot)
+            _add_missing_addresses(addresses, answers)
+            relevant_peers |= voters_to_ask(self.me, configurations, answers)
+        return {peer: answer for peer, answer in answers.items() if peer in relevant_peers}
+
+    async def _ask_each(
+        self, peers: list[PeerId], addresses: Mapping[PeerId, str], claimed_boot: Boot | None
+    ) -> dict[PeerId, Recollection]:
+        """Ask the peers concurrently, and return the answers of those that gave one."""
+        replies = await asyncio.gather(*(self._ask_one(peer, addresses[peer], claimed_boot) for peer in peers))
+        return {peer: reply for peer, reply in zip(peers, replies, strict=True) if reply is not None}
 
     def _met_peers(self, metrics: RaftMetrics) -> dict[PeerId, str]:
         """Return the addresses of the peers that this node has met, but only if its log was wiped.
@@ -270,11 +278,37 @@ class CopiedDirectory:
             return None
         return reply.recollection if (reply.node_id, reply.incarnation) == peer else None
 
-    async def _is_alone(self) -> bool:
-        """Return whether no member connects to this node, which was the only voter when the copy
-        was taken.
-        """
-        return not await wait_set(self._contacted, ALONE_S)
+
+def _superseded_alarm(node_id: NodeId, why: str, superseded_by: str) -> Alarm:
+    hint = Hint(
+        "its data is kept, and may hold writes that the new cluster lacks (docs/disaster.md)",
+        "to bring this machine into that cluster, stop the node",
+        run_here("then", "raft-engine new-cluster --config node.toml --join", superseded_by),
+    )
+    return Alarm("superseded", why, hint, node_id)
+
+
+def _older_copy_alarm(node_id: NodeId, why: str) -> Alarm:
+    hint = Hint(
+        "stop this node and restore the directory that it last ran on",
+        run("if the leader still reports this node as fenced", "raftctl trigger transfer-leader"),
+        "if that directory is lost, bring up a quorum of the other voters, "
+        "move this data directory away (add .lost to its name), start it with an empty one",
+        run("then", "raftctl rejoin-node", node_id),
+        run("without such a quorum", "raftctl recover plan"),
+    )
+    return Alarm("older_copy", why, hint, node_id)
+
+
+def _reason_of_lowest_peer(reasons: Mapping[PeerId, str]) -> str:
+    return reasons[min(reasons)]
+
+
+def _add_missing_addresses(addresses: dict[PeerId, str], answers: Mapping[PeerId, Recollection]) -> None:
+    """Add to `addresses` the members that the answers name. An address that is known already is kept."""
+    for answer in answers.values():
+        for peer, address in _addresses((answer.committed_membership, answer.membership)).items():
+            addresses.setdefault(peer, address)
 
 
 def _addresses(configurations: Known) -> dict[PeerId, str]:
