@@ -204,7 +204,8 @@ class EngineLoop:
         """Start the engine."""
         for store in self._stores:
             if isinstance(store, WorksBeside):
-                store.watch_failure(self._machine_failed if store is self._state_machine else self._failed_in_thread)
+                on_failure = self._machine_failed if store is self._state_machine else self._failed_in_thread
+                store.watch_failure(on_failure)
         try:
             self._dispatcher.dispatch(self._engine.start(now_ms()))
             self._dispatcher.flush()
@@ -253,10 +254,11 @@ class EngineLoop:
         waiting = self._writes
         config = self.config
         waiting.size_bytes += len(data)
-        fits = waiting.size_bytes <= config.max_uncommitted_bytes or not waiting.writes  # a large write may wait alone
-        ticket = self.tickets.open_write(done, config.api_channel_size) if fits else NO_TICKET
+        # A write that exceeds the limit on its own is accepted if no other write is waiting.
+        has_room = waiting.size_bytes <= config.max_uncommitted_bytes or not waiting.writes
+        ticket = self.tickets.open_write(done, config.api_channel_size) if has_room else NO_TICKET
         if ticket == NO_TICKET:
-            self._loop.call_soon(done, self._overloaded())
+            self._loop.call_soon(done, self._overloaded())  # the size in its message includes this write
             waiting.size_bytes -= len(data)
             return NO_TICKET
         waiting.writes.append(ClientWrite(ticket, data))
@@ -276,11 +278,15 @@ class EngineLoop:
         """
         if self.is_over or self.damage is not None:
             return None
-        if self._scheduled or not self._last_batch_was_single or len(self.tickets) > 0:
+        if self._scheduled:
+            return self.write(data, done)
+        is_single_caller = self._last_batch_was_single and len(self.tickets) == 0
+        if not is_single_caller:
             return self.write(data, done)
         self._scheduled = True  # keeps `write` from scheduling a pass, which runs here instead
         ticket = self.write(data, done)
-        self._drain(quiet=self._core is not None and self._core.needs_followers)
+        commit_needs_follower = self._core is not None and self._core.needs_followers
+        self._drain(quiet=commit_needs_follower)
         return ticket
 
     def read(self, lease: bool, wait_ms: Millis, done: Done) -> Ticket:
@@ -308,6 +314,7 @@ class EngineLoop:
             self._loop.call_soon(committed, self._overloaded())
             self._loop.call_soon(done, self._overloaded())
             return
+        # A pass handles events before waiting writes, so the earlier writes become events to stay ahead of this one.
         for batch in self._batches(self._writes.take_all()):
             self.counters.write_batches += 1
             self.counters.writes += len(batch.writes)
@@ -315,7 +322,8 @@ class EngineLoop:
         self.counters.write_batches += 1
         self.counters.writes += 1
         commit_ticket = self.tickets.open(committed)
-        self.post(WriteRequested(self.tickets.open_write(done), data, expect, commit_ticket))
+        write_ticket = self.tickets.open_write(done)
+        self.post(WriteRequested(write_ticket, data, expect, commit_ticket))
 
     def mark(self, marker: bytes, done: WriteDone) -> Ticket:
         """Append a blank entry with this data. `done` is called once, and never before this
@@ -421,10 +429,11 @@ class EngineLoop:
         """Make one pass: handle the waiting events, and start the commands that they cause.
 
         With `quiet`, the sync of the appended entries does not wake the loop (`DirectLogWorker.may_be_quiet`).
+        The `poll` at the start of the next pass picks up that sync instead.
         """
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
-            self._scheduled = True  # the log worker's report belongs to this pass
+            self._scheduled = True  # keeps an event that `poll` posts from starting another pass
             log_worker.poll()
             log_worker.may_be_quiet = quiet
         if self.is_over:
@@ -432,10 +441,10 @@ class EngineLoop:
         now = now_ms()
         try:
             rounds = 0
-            is_waiting = True
-            while is_waiting and rounds < ROUNDS_PER_DRAIN:
+            has_more_input = True
+            while has_more_input and rounds < ROUNDS_PER_DRAIN:
                 now = self._handle_waiting(now)
-                is_waiting = self._is_waiting()
+                has_more_input = self._is_waiting()
                 rounds += 1
             if self._must_announce_commit:
                 self._must_announce_commit = False
@@ -444,8 +453,8 @@ class EngineLoop:
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
             self.fail(error)
             return
-        # sending the messages may have failed and added events
-        self._scheduled = is_waiting or bool(self._events)
+        # Another pass is needed if the rounds ran out, or if `flush` failed to send a message and so added events.
+        self._scheduled = has_more_input or bool(self._events)
         if self._scheduled:
             self._loop.call_soon(self._drain)
         self._busy_polling.step(now, self.counters.appended_entries, self.tickets.open_writes)
@@ -465,8 +474,10 @@ class EngineLoop:
         return self._writes.may_be_taken(self._unapplied_bytes(), self.tickets.open_writes)
 
     def _handle_waiting(self, now: Millis) -> Millis:
-        """Pass the waiting events to the engine. Return the time that was passed along with the
-        last event.
+        """Make one round: pass the waiting events to the engine, then the reads, then the writes.
+
+        Returns:
+            The time for the rest of the pass. It is `now`, unless a lease read has read the clock again.
         """
         events = self._events
         self._events = []
@@ -546,8 +557,10 @@ class EngineLoop:
 
     @property
     def term_and_leader(self) -> tuple[Term, NodeId | None]:
-        last = self._final
-        return (self._engine.term, self._engine.leader_id) if last is None else (last.term, last.leader)
+        final_metrics = self._final
+        if final_metrics is None:
+            return self._engine.term, self._engine.leader_id
+        return final_metrics.term, final_metrics.leader
 
     def outline(self) -> Outline | RaftMetrics:
         """Return the current outline. In another thread, or after the end, return the complete metrics."""
@@ -578,8 +591,11 @@ class EngineLoop:
         except Exception:
             logger.exception("the engine's metrics could not be collected as it stopped, so its status shows earlier values")
             metrics = self.watch.latest
-        alarms = metrics.alarms if self.fatal is None else (*metrics.alarms, failure_alarm(self.fatal))
-        fatal = None if self.fatal is None else str(self.fatal)
+        alarms = metrics.alarms
+        fatal: str | None = None
+        if self.fatal is not None:
+            alarms = (*alarms, failure_alarm(self.fatal))
+            fatal = str(self.fatal)
         return msgspec.structs.replace(
             metrics, state=ServerState.SHUTDOWN, leader=None, replication=None, alarms=alarms, fatal=fatal
         )
@@ -593,7 +609,7 @@ class EngineLoop:
             return
 
     def _machine_failed(self, error: BaseException) -> None:
-        with contextlib.suppress(RuntimeError):  # as above
+        with contextlib.suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self._halt_or_fail, error)
 
     def _halt_or_fail(self, error: BaseException) -> None:
@@ -601,5 +617,5 @@ class EngineLoop:
             self.fail(error)
 
     def _failed_in_thread(self, error: BaseException) -> None:
-        with contextlib.suppress(RuntimeError):  # as above
+        with contextlib.suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self.fail, error)

@@ -9,17 +9,18 @@ until the shipment is released.
     chunks of the state machine's file,   ──►
       or of a full snapshot built for it
 
-An earlier version answers the empty chunk without a format, and so gets a full snapshot. The core
-sends the empty chunk again after each timeout, until there is a shipment. A target that has
-rejected a file also answers without a format. After a second rejection, the target gets only empty
-chunks for a while.
+The core sends the empty chunk again after each timeout, until there is a shipment. The field `takes`
+of the answer decides what the shipment holds:
 
-The field `takes` of the answer names the format: `raft_engine.kv/2`, or `raft_engine.kv/1` from version
-0.3.0. If the leader's file has that format, the leader sends its bytes as the chunks of a new point
-with the file's entry and size. Otherwise the chunks are the bytes of a full snapshot's file. After
-receiving a damaged snapshot, a node leaves `takes` empty until another snapshot is installed.
+- If it names the format of the leader's file, the leader sends the bytes of that file, as the chunks
+  of a new point with the file's entry and size. The format is `raft_engine.kv/2`, or
+  `raft_engine.kv/1` from version 0.3.0.
+- If it is empty or names another format, the leader builds a full snapshot and sends that. A version
+  that does not know the field leaves it empty.
 
-If a target rejects a snapshot, the leader verifies its own data, and then sends the data row by row.
+If a target rejects a damaged file, the leader verifies its own data. The target leaves `takes` empty
+until another snapshot is installed, so it then gets the data row by row, as a full snapshot. After a
+second rejection, the target gets only empty chunks for a while.
 """
 
 from __future__ import annotations
@@ -93,7 +94,9 @@ class Shipments:
     def __post_init__(self) -> None:
         self._paces: dict[PeerId, Pace] = {}
         self._open: dict[PeerId, _Shipment] = {}
+        """The shipment of each target that has one."""
         self._opening: set[PeerId] = set()
+        """The targets for which a thread is preparing a shipment."""
         self._asked: dict[PeerId, int] = {}
         """For each target, the session in which the target was asked which file format it accepts."""
         self._pauses: dict[PeerId, _Pause] = {}
@@ -133,36 +136,44 @@ class Shipments:
         shipment.sent_upto = max(shipment.sent_upto, command.offset)
         shipment.command = command
         shipment.used_at = self.clock()
-        if not command.first_byte_only:
-            chunk_bytes, chunks = pace.next_window()
-            self._send_ahead(shipment, pace, chunk_bytes, chunks)
-        elif not shipment.is_reading:
-            self._send_first_byte(command, shipment.held.read)
+        if command.first_byte_only:
+            if not shipment.is_reading:
+                self._send_first_byte(command, shipment.held.read)
+            return
+        chunk_bytes, window_chunks = pace.next_window()
+        self._send_ahead(shipment, pace, chunk_bytes, window_chunks)
 
     def _send_first_byte(self, command: SendSnapshotChunk, read: Callable[[int, int], bytes]) -> None:
-        """Repeat the first byte of an overdue chunk. The pace still times the chunk itself."""
-        self._read(command, partial(read, command.offset, 1), partial(self._send, command, None, command.offset))
+        """Repeat the first byte of an overdue chunk. The byte bypasses the pace, which still times the chunk itself."""
+        read_first_byte = partial(read, command.offset, 1)
+        send_without_pace = partial(self._send, command, None, command.offset)
+        self._read(command, read_first_byte, send_without_pace)
 
-    def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, chunks: int) -> None:
-        """Send chunks in order, until about `chunks` chunks are unacknowledged."""
+    def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, window_chunks: int) -> None:
+        """Send chunks in order, until about `window_chunks` chunks are unacknowledged.
+
+        Only one chunk is read at a time. When its read is complete, this method is called again for the next chunk.
+        """
         command = shipment.command
         offset = shipment.sent_upto
         assert command is not None
-        is_window_full = offset - command.offset > (chunks - 1) * chunk_bytes
-        if shipment.is_reading or offset >= shipment.meta.size_bytes or is_window_full:
+        unacknowledged_bytes = offset - command.offset
+        is_window_full = unacknowledged_bytes + chunk_bytes > window_chunks * chunk_bytes
+        is_all_sent = offset >= shipment.meta.size_bytes
+        if shipment.is_reading or is_all_sent or is_window_full:
             return
 
-        def then(data: bytes) -> None:
+        def send_and_continue(data: bytes) -> None:
             shipment.is_reading = False
-            # Drop the data if `send` has moved the position during the read.
+            # Drop the data if `_continue_shipment` has moved the position during the read.
             if shipment.command is not None and shipment.sent_upto == offset:
                 shipment.sent_upto += len(data)
                 is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
                 self._send(shipment.command, pace, offset, data, is_checked=is_checked)
-            self._send_ahead(shipment, pace, chunk_bytes, chunks)
+            self._send_ahead(shipment, pace, chunk_bytes, window_chunks)
 
         shipment.is_reading = True
-        self._read(command, partial(shipment.held.read, offset, chunk_bytes), then)
+        self._read(command, partial(shipment.held.read, offset, chunk_bytes), send_and_continue)
 
     def _read(self, command: SendSnapshotChunk, read: Callable[[], bytes], then: Callable[[bytes], None]) -> None:
         """Call `read` in a thread, and `then` with its data. If it fails, tell the core instead."""
@@ -209,22 +220,26 @@ class Shipments:
         """Open a shipment for a target that has answered the question about its file format, or
         release a shipment that is no longer useful.
         """
-        shipment = self._open.get(target)
         if response.installed:
             self._pauses.pop(target, None)
             self._release(target)
-        elif self._asked.get(target) == response.session and target not in self._opening:
+            return
+        if target in self._opening:
+            return  # the target has no shipment until the thread has prepared it
+        if self._asked.get(target) == response.session:
             del self._asked[target]
             self._begin_opening(target, response.takes)
-        elif shipment is None:  # the target was sent a stored full snapshot
-            if response.rejected and target not in self._opening and not self._is_paused(target):
+            return
+        shipment = self._open.get(target)
+        if shipment is None:  # the target was sent a stored full snapshot
+            if response.rejected and not self._is_paused(target):
                 self._note_rejection(target, response.rejected)
-        elif response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0:
-            # The target has discarded what it had received.
+            return
+        has_discarded_shipment = response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0
+        if has_discarded_shipment:
+            # A target that gives no reason was restarted, perhaps with a version that takes another format.
             if response.rejected:
                 self._note_rejection(target, response.rejected)
-            # If the response gives no reason, the target was restarted, perhaps with another
-            # version.
             self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
 
     def _begin_opening(self, target: PeerId, takes: str) -> None:
@@ -250,10 +265,12 @@ class Shipments:
 
     def expire(self) -> None:
         """Release the shipments that the core no longer sends."""
-        if self._open:
-            since = self.clock() - UNUSED_TIMEOUTS * self.config.install_snapshot_timeout_ms
-            for target in [target for target, shipment in self._open.items() if shipment.used_at < since]:
-                self._release(target)
+        if not self._open:
+            return
+        cutoff = self.clock() - UNUSED_TIMEOUTS * self.config.install_snapshot_timeout_ms
+        idle_targets = [target for target, shipment in self._open.items() if shipment.used_at < cutoff]
+        for target in idle_targets:
+            self._release(target)
 
     def close(self) -> None:
         """Release everything, after the threads have ended. Blocks."""

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.errors import StorageError
 from raft_engine.storage.files import Files
@@ -30,6 +30,14 @@ from raft_engine.types.ids import NodeId
 _FSTAB: Final = Path("/etc/fstab")
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _SIBLINGS_MAX: Final = 1000
+_ESCAPED_SPACE: Final = "\\040"
+"""How fstab and the kernel's list of mounts write a space in a path."""
+
+
+class _FstabEntry(NamedTuple):
+    source: Path
+    mount_point: Path
+    options: list[str]
 
 
 def holds_data(path: Path, cluster: str, node_id: NodeId) -> bool:
@@ -64,15 +72,18 @@ def data_elsewhere(path: Path, cluster: str, node_id: NodeId, fstab: Path = _FST
 
 def directories_beside(path: Path, cluster: str, node_id: NodeId) -> list[Path]:
     """Return the other directories near `path` that hold data of the same node, each under one name."""
-    found = {other.resolve(): other for other in _candidates(path.absolute()) if holds_data(other, cluster, node_id)}
-    return [other for real, other in found.items() if real != path.resolve()]
+    with_data = (other for other in _candidates(path.absolute()) if holds_data(other, cluster, node_id))
+    by_real_path = {other.resolve(): other for other in with_data}
+    return [other for real_path, other in by_real_path.items() if real_path != path.resolve()]
 
 
 def _candidates(path: Path) -> Iterator[Path]:
     """Yield the places where the data would be if a link on the path has changed, or the name is misspelt."""
-    for link in (path, *path.parents):
-        if link.is_symlink():
-            yield from (sibling / path.relative_to(link) for sibling in _siblings(link.resolve()))
+    for ancestor in (path, *path.parents):
+        if ancestor.is_symlink():
+            below_link = path.relative_to(ancestor)
+            for earlier_target in _siblings(ancestor.resolve()):
+                yield earlier_target / below_link
     with suppress(OSError):
         is_among_temporary_files = path.parent.stat().st_mode & stat.S_ISVTX  # the sticky bit, as on /tmp
         if not is_among_temporary_files:
@@ -90,39 +101,55 @@ def _not_mounted(path: Path, fstab: Path) -> Path | None:
         lines = fstab.read_text("utf-8", "replace").splitlines()
     except OSError:
         return None
-    real = Path(os.path.realpath(path))
-    for source, point, options in _fstab_entries(lines):
-        is_on_path = real.is_relative_to(point) or path.is_relative_to(point)
-        if "noauto" in options or not point.is_absolute() or not is_on_path:
-            continue
-        is_bind = "bind" in options or "rbind" in options
-        is_mounted = os.path.ismount(os.path.realpath(point)) or (is_bind and _is_bound(source, point))
-        if not is_mounted:
-            return point
+    real_path = Path(os.path.realpath(path))
+    for entry in _fstab_entries(lines):
+        is_mounted_at_boot = "noauto" not in entry.options and entry.mount_point.is_absolute()
+        is_on_path = real_path.is_relative_to(entry.mount_point) or path.is_relative_to(entry.mount_point)
+        if is_mounted_at_boot and is_on_path and not _is_mounted(entry):
+            return entry.mount_point
     return None
 
 
-def _fstab_entries(lines: list[str]) -> Iterator[tuple[Path, Path, list[str]]]:
-    """Yield the source, the mount point and the options of each entry. The file writes a space as an octal escape."""
+def _fstab_entries(lines: list[str]) -> Iterator[_FstabEntry]:
     for line in lines:
         fields = line.split()
         if len(fields) < 4 or fields[0].startswith("#"):
             continue
-        source, point, _file_system, options = fields[:4]
-        yield Path(source.replace("\\040", " ")), Path(point.replace("\\040", " ")), options.split(",")
+        source, mount_point, _file_system, options = fields[:4]
+        yield _FstabEntry(
+            source=Path(source.replace(_ESCAPED_SPACE, " ")),
+            mount_point=Path(mount_point.replace(_ESCAPED_SPACE, " ")),
+            options=options.split(","),
+        )
 
 
-def _is_bound(source: Path, point: Path) -> bool:
-    """Return whether `source` is bind-mounted at `point`. `ismount` misses such a mount within one file system.
+def _is_mounted(entry: _FstabEntry) -> bool:
+    if os.path.ismount(os.path.realpath(entry.mount_point)):
+        return True
+    # `ismount` misses a bind mount within one file system.
+    if "bind" not in entry.options and "rbind" not in entry.options:
+        return False
+    try:
+        return entry.source.samefile(entry.mount_point)
+    except OSError:  # the source may be hidden from this process
+        return _kernel_lists_mount_at(entry.mount_point)
 
-    If `source` is hidden from this process, the kernel's list of mounts is used instead. A directory that is
-    mounted on itself does not count there, because systemd's sandbox does that with every writable directory.
+
+def _kernel_lists_mount_at(mount_point: Path) -> bool:
+    """Return whether the kernel's list of mounts shows another directory mounted at `mount_point`.
+
+    A directory that is mounted on itself does not count, because systemd's sandbox does that with every
+    writable directory.
     """
-    with suppress(OSError):
-        return source.samefile(point)
-    real = os.path.realpath(point).replace(" ", "\\040")
-    with suppress(OSError):
-        # Each line names the directory that is mounted, as a path within its file system, and then the mount point.
-        mounts = [line.split(" ")[3:5] for line in _MOUNTS.read_text("utf-8", "replace").split("\n") if line]
-        return any(mount_point == real and not real.endswith(directory) for directory, mount_point in mounts)
+    wanted_point = os.path.realpath(mount_point).replace(" ", _ESCAPED_SPACE)
+    try:
+        lines = _MOUNTS.read_text("utf-8", "replace").split("\n")
+    except OSError:
+        return False
+    for line in filter(None, lines):
+        # The directory that is mounted is given as a path within its own file system.
+        mounted_directory, listed_point = line.split(" ")[3:5]
+        is_mounted_on_itself = listed_point.endswith(mounted_directory)
+        if listed_point == wanted_point and not is_mounted_on_itself:
+            return True
     return False

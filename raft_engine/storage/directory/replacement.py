@@ -7,11 +7,10 @@
 This is used to start a new cluster, and to restore the old data. Files are only moved, never
 overwritten or removed.
 
-`raft-engine new-cluster` builds a directory in `incoming/`. It then writes `replacement.json`, which
-names the directories of the new data (`comes`) and of the old data (`goes`), the `parts` to move in,
-and `replaced`. `replaced.json` in `goes` has the new `incarnation`, the end of the new log in `begins`,
-and `why`. As long as no client has written an entry after `begins`, `raft-engine restore` can bring the
-old directory back.
+`raft-engine new-cluster` builds the new data in `incoming/`, and then stores the plan (`_Plan`) as
+`replacement.json`. The old data gets a note (`Replaced`), stored as `replaced.json`, which records the
+new incarnation and the last entry that the new log had at that time. As long as no client has written
+a later entry, `raft-engine restore` can bring the old directory back.
 
 Described in docs/disaster.md.
 """
@@ -120,7 +119,8 @@ def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) 
     """
     identity = load_identity(path / comes, files)
     assert identity is not None, "what takes the place of a node is one"
-    goes = new_name(path, files) if any(files.exists(path / part) for part in PARTS) else ""
+    has_old_data = any(files.exists(path / part) for part in PARTS)
+    goes = new_name(path, files) if has_old_data else ""
     parts = tuple(part for part in PARTS if files.exists(path / comes / part))
     plan = _Plan(comes, goes, parts, Replaced(identity.incarnation, begins, why))
     files.replace(path / REPLACEMENT_NAME, msgspec.json.encode(plan))
@@ -136,9 +136,11 @@ def finish_replacement(path: Path, files: Files) -> None:
         StorageFailed: The disk failed.
     """
     with disk_errors("finishing an interrupted replacement", path):
-        if files.exists(plan_file := path / REPLACEMENT_NAME):
+        plan_file = path / REPLACEMENT_NAME
+        if files.exists(plan_file):
             files.fsync_dir(path)  # a killed process may have left the plan unsynced
-            _finish(path, decode_replacement(files.read_whole(plan_file), str(plan_file)), files)
+            plan = decode_replacement(files.read_whole(plan_file), str(plan_file))
+            _finish(path, plan, files)
         for name in (INCOMING_NAME, UPLOAD_NAME):
             if files.exists(path / name):
                 remove_tree(path / name, files)
@@ -146,8 +148,10 @@ def finish_replacement(path: Path, files: Files) -> None:
 
 
 def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
-    """Restore a whole data directory that was replaced. Return the directory with the current data,
-    and the restored identity.
+    """Restore a whole data directory that was replaced.
+
+    Returns:
+        The name of the directory to which the current data was moved, and the restored identity.
 
     Raises:
         WouldLose: Entries were acknowledged since the replacement, or the data belongs to another
@@ -177,35 +181,42 @@ def remove_tree(path: Path, files: Files) -> None:
 
 def _finish(path: Path, plan: _Plan, files: Files) -> None:
     """Carry out a stored plan. Each step skips what is done, and the plan is removed last, so a crash may come anywhere."""
-    comes = path / plan.comes
-    goes = path / plan.goes
+    new_data = path / plan.comes
+    old_data = path / plan.goes
     if plan.goes:
-        make_directory(goes, files)
-        if not files.exists(goes / REPLACED_NAME):
-            files.replace(goes / REPLACED_NAME, msgspec.json.encode(plan.replaced))
+        make_directory(old_data, files)
+        if not files.exists(old_data / REPLACED_NAME):
+            files.replace(old_data / REPLACED_NAME, msgspec.json.encode(plan.replaced))
     _move_old(path, plan, files)
-    sync_directories(files, goes, path)  # a name is only reused after its removal is durable
-    for part in reversed(PARTS):  # the identity comes last
-        if files.exists(comes / part):
-            files.rename(comes / part, path / part)
-    sync_directories(files, comes, path)
-    unlink_if_present(files, comes / REPLACED_NAME)
-    if files.exists(comes) and not files.names(comes):
-        files.rmdir(comes)
+    sync_directories(files, old_data, path)  # a name is only reused after its removal is durable
+    _move_into_place(path, new_data, files)
     files.fsync_dir(path)
     files.unlink(path / REPLACEMENT_NAME)
     files.fsync_dir(path)
 
 
+def _move_into_place(path: Path, new_data: Path, files: Files) -> None:
+    """Move a node's files from `new_data` to `path`, and remove `new_data` if that leaves it empty."""
+    for part in reversed(PARTS):  # the identity comes last
+        if files.exists(new_data / part):
+            files.rename(new_data / part, path / part)
+    sync_directories(files, new_data, path)
+    unlink_if_present(files, new_data / REPLACED_NAME)  # data that is brought back has this note
+    if files.exists(new_data) and not files.names(new_data):
+        files.rmdir(new_data)
+
+
 def _move_old(path: Path, plan: _Plan, files: Files) -> None:
-    """Move the old files away. A file counts as old if its replacement has not been moved into
-    place yet, or if it has no replacement.
+    """Move the old files away, and leave the new files that were moved into place before a crash.
+
+    Raises:
+        Damaged: A file is neither new nor old, because the plan has no old data or that file was moved already.
     """
     for part in PARTS:
         if not files.exists(path / part):
             continue
-        is_new = part in plan.parts and not files.exists(path / plan.comes / part)
-        if is_new:
+        was_moved_into_place = part in plan.parts and not files.exists(path / plan.comes / part)
+        if was_moved_into_place:
             continue
         if not plan.goes or files.exists(path / plan.goes / part):
             message = f"{part} appeared in the directory while the data of this node was being replaced"
@@ -221,9 +232,11 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
     """
     with decoding("the plan", path=path):
         plan = msgspec.json.decode(data, type=_Plan)
-    names = [plan.comes, plan.goes] if plan.goes else [plan.comes]
-    if not all(map(is_name, names)) or not set(plan.parts) <= set(PARTS) or set(names) & set(PARTS):
-        raise Damaged(f"the replacement plan names an unexpected file: {[*names, *plan.parts]}", path=path)
+    directories = [plan.comes, plan.goes] if plan.goes else [plan.comes]
+    are_directories_valid = all(is_name(name) and name not in PARTS for name in directories)
+    are_parts_valid = all(part in PARTS for part in plan.parts)
+    if not (are_directories_valid and are_parts_valid):
+        raise Damaged(f"the replacement plan names an unexpected file: {[*directories, *plan.parts]}", path=path)
     return plan
 
 
@@ -241,11 +254,11 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
         raise StorageError("the directory has no identity file", path=str(path / name), hint="restore its whole content")
     present = load_identity(path, files)
     if present is None or present.incarnation != replaced.incarnation:
-        last = last_replaced(path, present, files)
+        directly_replaced = last_replaced(path, present, files)
         raise WouldLose(
             f"{name} is not the data that the current data directly replaced: entries that the node acknowledged in between would be lost",
             path=str(path),
-            hint=f"that is {last}" if last else "",
+            hint=f"that is {directly_replaced}" if directly_replaced else "",
         )
     written = _written_since(path, replaced.begins, files)
     if written:
@@ -278,8 +291,8 @@ def _written_since(path: Path, begins: LogId, files: Files) -> str:
     """Return a description of what clients may have written after the entry `begins`, or "" if they
     wrote nothing.
 
-    A snapshot counts only if the log no longer shows what the snapshot contains, because a node
-    also takes snapshots of its own entries.
+    A snapshot alone proves no write, because it may cover only entries that the node wrote for itself.
+    So it counts only if it covers entries that the log no longer holds, and that cannot be checked.
     """
     checked_upto = begins.index  # up to here, the log has no gap and no client's write
     if files.exists(path / LOG_DIRECTORY / MARKS_NAME):

@@ -1,10 +1,14 @@
 """Lists and deletes the directories `retired-<time>`, which wipes and new clusters leave behind.
 
-The cluster holds every write that a wipe has retired, because the wipe followed a barrier. The
-cluster also holds every write of an earlier incarnation, because a quorum of the other nodes has
-admitted the present incarnation. There is no such guarantee for the data of an earlier cluster,
-because the present cluster may have taken over only a part of that data, or none of it. A directory
-that an operator has renamed or replaced by a link is left alone.
+A directory may be deleted only if the cluster is known to hold all of its writes:
+
+- The cluster holds every write that a wipe has retired, because the wipe followed a barrier (see `wipe`).
+- It holds every write of an earlier incarnation, because a quorum of the other nodes has admitted the
+  present incarnation.
+- It may lack writes to an earlier cluster, because it may have taken over only a part of that data, or
+  none of it.
+
+A directory that an operator has renamed or replaced by a link is left alone.
 """
 
 from __future__ import annotations
@@ -37,6 +41,19 @@ class Retired(NamedTuple):
     kept: str | None
 
 
+class _Verdict(NamedTuple):
+    """What a replaced directory shows about itself and about the older directories.
+
+    Attributes:
+        may_be_only_copy: Whether the directory may hold writes that the present cluster lacks.
+        taken_over: The last entry that was taken over from the earlier cluster to which the next older
+            wipes belong, or None if they belong to the present cluster.
+    """
+
+    may_be_only_copy: bool
+    taken_over: LogId | None
+
+
 def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> list[Retired]:
     """Return the retired data in a data directory, oldest first.
 
@@ -51,30 +68,26 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
         StorageFailed: The disk failed.
     """
     with disk_errors("listing retired data", path):
-        found: list[Retired] = []
-        # Once the loop has reached an earlier cluster, this is the last entry that was taken over from that cluster.
-        taken_over: LogId | None = None
+        listed: list[Retired] = []
+        taken_over: LogId | None = None  # None until the loop reaches an earlier cluster
         for directory in _newest_first(path, files):
             reason = why_replaced(directory, files) or ""
             if is_replaced(directory, files):
-                if _is_of_present_cluster(directory, path, files):
-                    may_be_only_copy = taken_over is not None
-                else:
-                    taken_over, may_be_only_copy = _taken_over_from(directory, continues, files)
-                kept = _ONLY_COPY if may_be_only_copy else None
-            elif (wipe := read_note(directory, files)) is not None:
-                reason = wipe.recovery.reason
-                may_be_only_copy = taken_over is not None and wipe.recovery.until > taken_over
-                kept = _ONLY_COPY if may_be_only_copy else None
-                if may_be_only_copy:
-                    # The newer, replaced directories must stay too. They are the only evidence that this
-                    # directory belongs to an earlier cluster, so without them it would look removable.
-                    found = [_kept_if_replaced(path, newer, files) for newer in found]
-            else:
+                verdict = _judge_replaced(directory, path, continues, taken_over, files)
+                taken_over = verdict.taken_over
+                kept = _ONLY_COPY if verdict.may_be_only_copy else None
+            elif (wipe := read_note(directory, files)) is None:
                 kept = "the reason for retiring it is not recorded"
+            elif taken_over is None or wipe.recovery.until <= taken_over:
+                reason, kept = wipe.recovery.reason, None
+            else:
+                reason, kept = wipe.recovery.reason, _ONLY_COPY
+                # The newer, replaced directories must stay too. They are the only evidence that this
+                # directory belongs to an earlier cluster, so without them it would look removable.
+                listed = [_kept_if_replaced(path, newer, files) for newer in listed]
             size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
-            found.append(Retired(directory.name, size_bytes, reason, kept))
-    return found[::-1]
+            listed.append(Retired(directory.name, size_bytes, reason, kept))
+    return listed[::-1]
 
 
 def _newest_first(path: Path, files: Files) -> Iterator[Path]:
@@ -86,17 +99,29 @@ def _newest_first(path: Path, files: Files) -> Iterator[Path]:
             yield directory
 
 
-def _taken_over_from(directory: Path, continues: Mapping[str, LogId], files: Files) -> tuple[LogId, bool]:
-    """Return the last entry that was taken over from the earlier cluster of a replaced directory, and
-    whether the directory may hold later entries.
+def _judge_replaced(
+    directory: Path, path: Path, continues: Mapping[str, LogId], taken_over: LogId | None, files: Files
+) -> _Verdict:
+    """Judge a replaced directory. `taken_over` comes from the verdict on the next newer one, if there is one."""
+    if not _is_of_present_cluster(directory, path, files):
+        return _judge_earlier_cluster(directory, continues, files)
+    has_newer_data_of_other_cluster = taken_over is not None
+    return _Verdict(may_be_only_copy=has_newer_data_of_other_cluster, taken_over=taken_over)
+
+
+def _judge_earlier_cluster(directory: Path, continues: Mapping[str, LogId], files: Files) -> _Verdict:
+    """Judge a replaced directory by whether its log goes beyond what was taken over from its cluster.
+
+    A directory whose identity or log cannot be read may be the only copy.
     """
     taken_over = BEFORE_LOG
     with suppress(StorageError, FileNotFoundError):
         identity = load_identity(directory, files)
         if identity is not None:
             taken_over = continues.get(identity.cluster_id, BEFORE_LOG)
-            return taken_over, identity.log_created and last_log_id(directory, files) > taken_over
-    return taken_over, True
+            has_later_entries = identity.log_created and last_log_id(directory, files) > taken_over
+            return _Verdict(may_be_only_copy=has_later_entries, taken_over=taken_over)
+    return _Verdict(may_be_only_copy=True, taken_over=taken_over)
 
 
 def _is_of_present_cluster(directory: Path, path: Path, files: Files) -> bool:
@@ -110,8 +135,8 @@ def _is_of_present_cluster(directory: Path, path: Path, files: Files) -> bool:
     return False
 
 
-def _kept_if_replaced(path: Path, one: Retired, files: Files) -> Retired:
-    return one._replace(kept=_ONLY_COPY) if is_replaced(path / one.name, files) else one
+def _kept_if_replaced(path: Path, retired: Retired, files: Files) -> Retired:
+    return retired._replace(kept=_ONLY_COPY) if is_replaced(path / retired.name, files) else retired
 
 
 def remove_retired(path: Path, name: str, files: Files) -> None:
@@ -123,7 +148,7 @@ def remove_retired(path: Path, name: str, files: Files) -> None:
     Raises:
         StorageFailed: The disk failed.
     """
-    doomed = path / INCOMING_NAME
+    doomed = path / INCOMING_NAME  # the name that a start removes
     with disk_errors("removing retired data", path):
         remove_tree(doomed, files)
         files.rename(path / name, doomed)

@@ -98,18 +98,16 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
         StorageFailed: The disk failed.
     """
     with disk_errors("wiping", path):
-        to_continue = _interrupted_wipe(path, files)
-        if to_continue is None:
-            finish_interrupted(path, files)  # an undo may have been interrupted instead
-            to_continue = _last_wipe_if_still_empty(path, files)
-            if to_continue is not None and recover_until <= to_continue.recovery.until:
-                return to_continue.retired  # that wipe is complete, and its barrier is late enough
-        plan = to_continue or _new_wipe(path, files)
-        until = max(recover_until, plan.recovery.until)
-        plan = msgspec.structs.replace(plan, recovery=Recovery(until, reason[:REASON_CHARACTERS_MAX]))
-        files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
-        _finish_wipe(path, plan, files)
-    return plan.retired
+        interrupted = _interrupted_wipe(path, files)
+        if interrupted is not None:
+            return _run_wipe(path, interrupted, recover_until, reason, files)
+        finish_interrupted(path, files)  # an undo may have been interrupted instead
+        completed = _last_wipe_if_still_empty(path, files)
+        if completed is None:
+            return _run_wipe(path, _new_wipe(path, files), recover_until, reason, files)
+        if recover_until <= completed.recovery.until:
+            return completed.retired  # its barrier is late enough
+        return _run_wipe(path, completed, recover_until, reason, files)
 
 
 def restore(path: Path, name: str, files: Files) -> str:
@@ -123,10 +121,10 @@ def restore(path: Path, name: str, files: Files) -> str:
         StorageFailed: The disk failed.
     """
     with disk_errors("restoring retired data", path):
-        begun = load_plan(path / RESTORE_NAME, Restore, files)
+        interrupted = load_plan(path / RESTORE_NAME, Restore, files)
         finish_interrupted(path, files)
-        if begun is not None and begun.retired == name:
-            return begun.aside
+        if interrupted is not None and interrupted.retired == name:
+            return interrupted.aside  # the requested undo is the one that has just been completed
         _check_holds_a_log(path, name, files)
         note = _check_may_be_undone(path, name, files)
         parts = tuple(part for part in PARTS if files.exists(path / name / part))
@@ -192,18 +190,26 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
     )
 
 
+def _run_wipe(path: Path, plan: Wipe, recover_until: LogId, reason: str, files: Files) -> str:
+    """Store a plan with the later of its own barrier and `recover_until`, carry it out, and return its directory."""
+    until = max(recover_until, plan.recovery.until)
+    plan = msgspec.structs.replace(plan, recovery=Recovery(until, reason[:REASON_CHARACTERS_MAX]))
+    files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
+    _finish_wipe(path, plan, files)
+    return plan.retired
+
+
 def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
     retired = path / plan.retired
-    # The old log gets its generation first, so that it matches `retired` as soon as that is stored with the vote.
-    old_log_parent = retired if files.exists(retired / LOG_DIRECTORY) else path
-    if plan.retires and read_generation(old_log_parent, files) != plan.generation:  # never relabel the new log
-        write_generation(old_log_parent, plan.retires, files)
-    _save(path, plan.recovery, Generations(plan.generation, plan.retires), files)
+    # The old log gets its generation first, so that the log matches as soon as that generation is stored with the vote.
+    _name_old_log(path, plan, files)
+    _save(path, plan.recovery, Generations(generation=plan.generation, retired=plan.retires), files)
     make_directory(retired, files)
     for part in PARTS:
         is_new_log = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
-        if files.exists(path / part) and not files.exists(retired / part) and not is_new_log:
+        is_still_in_place = files.exists(path / part) and not files.exists(retired / part)
+        if is_still_in_place and not is_new_log:
             files.rename(path / part, retired / part)
     files.fsync_dir(retired)
     files.fsync_dir(path)
@@ -214,33 +220,53 @@ def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     files.fsync_dir(path)
 
 
+def _name_old_log(path: Path, plan: Wipe, files: Files) -> None:
+    """Give the generation `plan.retires` to the log that is being retired, whether or not it was moved already."""
+    retired = path / plan.retired
+    log_parent = retired if files.exists(retired / LOG_DIRECTORY) else path
+    if not plan.retires:
+        return  # there is no log that may be restored
+    is_new_log = read_generation(log_parent, files) == plan.generation
+    if not is_new_log:
+        write_generation(log_parent, plan.retires, files)
+
+
 def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
     """Return the plan of a wipe that has begun, or None.
 
-    A plan from a version without generations is rewritten with generations. It is deleted instead if
-    it only describes a wipe that was completed.
+    A plan of version 0.1.0 has no generations, and is rewritten with them. But that version kept
+    `wipe.json` with the retired data, so the file may have been moved back by hand with that data. It
+    then describes a completed wipe, and is deleted instead.
     """
     plan = load_plan(path / WIPE_NAME, Wipe, files)
     if plan is None or plan.generation:
         return plan
     hard_state, stored = _read_stored(path, files)
     has_retired_directory = files.exists(path / plan.retired)
-    # Version 0.1.0 kept `wipe.json` with the retired data, so the file may have been moved back by hand with that
-    # data. Two signs show that the wipe was completed. First, an interrupted wipe of that version leaves no generation
-    # beside the vote. Second, it stores the marker before it makes the retired directory, so it cannot leave that
-    # directory without a marker.
-    is_completed = bool(stored.generation) or (has_retired_directory and hard_state.recovery is None)
-    if is_completed:
-        if not stored.generation:
-            save_generations(path, files, generation=new_generation(files))
-        files.unlink(path / WIPE_NAME)
-        files.fsync_dir(path)
+    if stored.generation:
+        # An interrupted wipe of version 0.1.0 leaves no generation beside the vote, so this wipe was completed.
+        _delete_wipe_plan(path, files)
         return None
+    if has_retired_directory and hard_state.recovery is None:
+        # An interrupted wipe stores the marker before it makes the directory, so this wipe was completed too.
+        save_generations(path, files, generation=new_generation(files))
+        _delete_wipe_plan(path, files)
+        return None
+    return _rewrite_with_generations(path, plan, hard_state.recovery, files)
+
+
+def _delete_wipe_plan(path: Path, files: Files) -> None:
+    files.unlink(path / WIPE_NAME)
+    files.fsync_dir(path)
+
+
+def _rewrite_with_generations(path: Path, plan: Wipe, marker: Recovery | None, files: Files) -> Wipe:
+    """Store and return a plan of version 0.1.0 with generations added. `marker` is the node's recovery marker."""
     has_log = any(files.exists(directory / LOG_DIRECTORY) for directory in (path / plan.retired, path))
     retires = new_generation(files) if has_log else ""
     recovery = plan.recovery
-    if hard_state.recovery is not None and hard_state.recovery.until > recovery.until:
-        recovery = hard_state.recovery  # the later barrier counts
+    if marker is not None and marker.until > recovery.until:
+        recovery = marker  # the later barrier counts
     plan = msgspec.structs.replace(plan, recovery=recovery, generation=new_generation(files), retires=retires)
     files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
     return plan
@@ -258,29 +284,33 @@ def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
 
 
 def _name_older_wipes(path: Path, files: Files) -> None:
-    """Give generations to two logs that a version without generations left after a wipe: the
-    current log, and the log that may be restored.
-
-    The log that may be restored is the log of the newest wipe, if the node is still recovering from
-    that wipe.
-    """
-    names = [name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)]
-    if not names or not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
+    """After a wipe by version 0.1.0, give generations to the current log and to the log that may be restored."""
+    retired_names = [
+        name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)
+    ]
+    if not retired_names or not _has_log(path, files):
         return
     hard_state, stored = _read_stored(path, files)
     if stored.generation:
         return
-    retired = ""
-    recovery = hard_state.recovery
-    notes = (note for note in notes_in(path, files) if note.recovery == recovery)
-    newest = max(notes, key=lambda note: age_of(note.retired), default=None)
-    if newest is not None and files.exists(path / newest.retired / LOG_DIRECTORY / MARKS_NAME):
-        # The retired log may be restored only if the current log has no entry beyond the barrier. If the
-        # current log is damaged, that is unknown, so the retired log gets no generation.
-        with suppress(StorageError):
-            if last_log_id(path, files).index <= newest.recovery.until.index:
-                retired = ensure_generation(path / newest.retired, files)
-    save_generations(path, files, generation=ensure_generation(path, files), retired=retired)
+    restorable = _name_restorable_log(path, hard_state.recovery, files)
+    save_generations(path, files, generation=ensure_generation(path, files), retired=restorable)
+
+
+def _name_restorable_log(path: Path, marker: Recovery | None, files: Files) -> str:
+    """Give a generation to the retired log that may be restored, and return it. Return "" if there is no such log.
+
+    It is the log of the newest wipe that set the node's recovery `marker`. It may be restored only
+    if the current log is readable and has no entry beyond that wipe's barrier.
+    """
+    wipes_with_marker = (note for note in notes_in(path, files) if note.recovery == marker)
+    newest = max(wipes_with_marker, key=lambda note: age_of(note.retired), default=None)
+    if newest is None or not _has_log(path / newest.retired, files):
+        return ""
+    with suppress(StorageError):
+        if last_log_id(path, files).index <= newest.recovery.until.index:
+            return ensure_generation(path / newest.retired, files)
+    return ""
 
 
 # --- the steps of an undo -------------------------------------------------------------------------
@@ -289,26 +319,13 @@ def _name_older_wipes(path: Path, files: Files) -> None:
 def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
     """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
     retired = path / plan.retired
-    aside = path / plan.aside
-    if not files.exists(aside / NOTE_NAME):
-        make_directory(aside, files)
-        hard_state, _stored = _read_stored(path, files)
-        marker = hard_state.recovery
-        note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
-        files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
-    for part in PARTS:
-        # A part belongs to the current data if the retired part has not been moved back yet, or
-        # never existed.
-        is_current_data = files.exists(retired / part) or part not in plan.parts
-        if is_current_data and files.exists(path / part):
-            files.rename(path / part, aside / part)
-    sync_directories(files, aside, path)  # a name is only reused after its removal is durable
+    _set_current_data_aside(path, plan, files)
     for part in plan.parts:
         if files.exists(retired / part):
             files.rename(retired / part, path / part)
     sync_directories(files, retired, path)
     write_generation(path, plan.generation, files)
-    _save(path, plan.recovery, Generations(plan.generation, plan.retired_before), files)
+    _save(path, plan.recovery, Generations(generation=plan.generation, retired=plan.retired_before), files)
     for name in (NOTE_NAME, WIPE_NAME):
         unlink_if_present(files, retired / name)
     if files.exists(retired) and not files.names(retired):
@@ -318,15 +335,31 @@ def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
     files.fsync_dir(path)
 
 
+def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
+    """Move the data that an undo replaces to `plan.aside` durably, with a note like that of a wipe."""
+    aside = path / plan.aside
+    if not files.exists(aside / NOTE_NAME):
+        make_directory(aside, files)
+        hard_state, _stored = _read_stored(path, files)
+        marker = hard_state.recovery
+        note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
+        files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
+    for part in PARTS:
+        was_restored_before_crash = not files.exists(path / plan.retired / part) and part in plan.parts
+        if not was_restored_before_crash and files.exists(path / part):
+            files.rename(path / part, aside / part)
+    sync_directories(files, aside, path)  # a name is only reused after its removal is durable
+
+
 def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
-    if is_name(name) and files.is_directory(path / name) and files.exists(path / name / LOG_DIRECTORY / MARKS_NAME):
+    if is_name(name) and files.is_directory(path / name) and _has_log(path / name, files):
         return
     _hard_state, stored = _read_stored(path, files)
     if stored.retired and read_generation(path, files) == stored.retired:
         hint = "start the node: it continues with that log, and recovers until it holds the barrier"
         raise StorageError("the retired data was moved back already: its log is in place", path=str(path), hint=hint)
-    last = _last_retired(path, stored, files)
-    hint = f"the data of the last wipe is in {last}" if last else ""
+    restorable = _last_retired(path, stored, files)
+    hint = f"the data of the last wipe is in {restorable}" if restorable else ""
     raise StorageError(f"{name!r} is not a directory with retired data", path=str(path), hint=hint)
 
 
@@ -345,21 +378,32 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
         )
     generation = read_generation(path / name, files)
     if generation != stored.retired:
-        last = _last_retired(path, stored, files)
-        where = f"in {last}" if last else "no longer there"
+        restorable = _last_retired(path, stored, files)
+        where = f"in {restorable}" if restorable else "no longer there"
         raise WouldLose(
             f"{name} does not belong to the last wipe, whose data is {where}: entries that the "
             "node acknowledged in between would be lost",
             path=str(path),
-            hint="restore that directory, or let the node catch up" if last else "let the node catch up",
+            hint="restore that directory, or let the node catch up" if restorable else "let the node catch up",
         )
     _check_is_complete(path / name, files)
-    notes = (note for note in notes_in(path, files) if note.retired == name and note.retires in {generation, ""})
+    return _wipe_to_undo(path, name, generation, hard_state.recovery, files)
+
+
+def _wipe_to_undo(path: Path, name: str, generation: str, marker: Recovery, files: Files) -> Wipe:
+    """Return the wipe that retired the log with this `generation` to `name`, and set the node's recovery `marker`.
+
+    If its note is missing, or another wipe has followed, the marker from before the wipe is unknown. The
+    result is then a stand-in whose undo keeps the present marker, so that the node goes on recovering.
+    """
+    notes = (
+        note
+        for note in notes_in(path, files)
+        if note.retired == name and note.retires in {generation, ""}  # a note of version 0.1.0 names no generation
+    )
     note = next(notes, None)
-    if note is None or note.recovery != hard_state.recovery:
-        # The marker from before the wipe is unknown, or another wipe has followed. So the undo keeps
-        # the present marker, and the node goes on recovering.
-        return Wipe(retired=name, recovery=hard_state.recovery, before=hard_state.recovery)
+    if note is None or note.recovery != marker:
+        return Wipe(retired=name, recovery=marker, before=marker)
     return note
 
 
@@ -399,6 +443,10 @@ def _end_of_log(path: Path, files: Files) -> str:
 
 
 # --- shared helpers -------------------------------------------------------------------------------
+
+
+def _has_log(directory: Path, files: Files) -> bool:
+    return files.exists(directory / LOG_DIRECTORY / MARKS_NAME)
 
 
 def _read_stored(path: Path, files: Files) -> tuple[HardState, Generations]:

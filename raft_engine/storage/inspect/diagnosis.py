@@ -110,7 +110,8 @@ def _commands_for(directory: Path) -> _Commands:
             start_stopped=command_line(SERVE_STOPPED),
             saved_keys="FILE",
         )
-    # The directory of a service may be a link or a mount point, and its unit stays up on damage.
+    # The directory of a service may be a link or a mount point, so its content is moved, not the directory.
+    # The unit stays up on damage, so it is stopped first.
     place = quote(str(directory.resolve()))
     move_content = f"systemctl stop {SERVICE} && mkdir -m 700 {place}.lost && mv {place}/* {place}.lost"
     return _Commands(
@@ -119,6 +120,22 @@ def _commands_for(directory: Path) -> _Commands:
         start=f"sudo systemctl start {SERVICE}",
         start_stopped=f"sudo systemctl start {SERVICE}",
         saved_keys=SAVED_KEYS,
+    )
+
+
+class _KeyRescue(NamedTuple):
+    """The two steps that carry the intact keys over to a new cluster, if no other node has the data."""
+
+    save: str
+    restore: str
+
+
+def _key_rescue(directory: Path, saved_keys: str) -> _KeyRescue:
+    backup = command_line("raft-engine backup", directory, saved_keys, "--skip-damaged")
+    new_cluster = command_line("raft-engine new-cluster --config node.toml --from", saved_keys)
+    return _KeyRescue(
+        save=f"save the intact keys: {backup}",
+        restore=f"then restore that or an earlier backup: {new_cluster}",
     )
 
 
@@ -144,21 +161,21 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
             f"stop the node, then: {commands.move_state_machine}",
             "start it: the state machine is rebuilt from the full snapshot and the log",
         ]
-    backup = command_line("raft-engine backup", directory, commands.saved_keys, "--skip-damaged")
-    new_cluster = command_line("raft-engine new-cluster --config node.toml --from", commands.saved_keys)
-    save_keys = f"save the intact keys: {backup}"
-    restore_keys = f"then restore that or an earlier backup: {new_cluster}"
-    if membership is not None and _cannot_rejoin(node_id, membership):
-        if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT}:
-            return [
-                f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"
-            ]
-        if len(membership.voter_ids()) == 1:
-            return ["this node is the only voter, so no other voter has its data:", save_keys, restore_keys]
-        return [
-            "the other voter has no quorum alone, so it cannot rebuild this node:",
-            "stop both nodes, then follow docs/disaster.md: raftctl recover plan",
-        ]
+    rescue = _key_rescue(directory, commands.saved_keys)
+    if membership is None or not _cannot_rejoin(node_id, membership):
+        return _rejoin_steps(kinds, parts, node, commands, rescue)
+    if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT}:
+        return [f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"]
+    if len(membership.voter_ids()) == 1:
+        return ["this node is the only voter, so no other voter has its data:", rescue.save, rescue.restore]
+    return [
+        "the other voter has no quorum alone, so it cannot rebuild this node:",
+        "stop both nodes, then follow docs/disaster.md: raftctl recover plan",
+    ]
+
+
+def _rejoin_steps(kinds: set[Kind], parts: set[Part], node: str, commands: _Commands, rescue: _KeyRescue) -> list[str]:
+    """Return the steps by which the other nodes rebuild this node."""
     if Kind.LOST_VOTE in kinds:
         return [
             "the vote is lost, so the node has to return with an empty directory:",
@@ -174,7 +191,7 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
         f"raftctl rejoin-node {node}",
     ]
     if Part.STATE_MACHINE in parts:
-        steps += [f"if no other node has the data, {save_keys}", restore_keys]
+        steps += [f"if no other node has the data, {rescue.save}", rescue.restore]
     return steps
 
 

@@ -107,6 +107,7 @@ _SQLITE_SIDE_FILE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
 _LOG_FILE: Final = re.compile(
     rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX}|{OLD_SUFFIX})".replace(".", r"\.")
 )
+"""The names in the log's directory: three fixed names, or a number with one of three suffixes. Dots are literal."""
 
 
 def is_data_directory(path: Path) -> bool:
@@ -148,20 +149,20 @@ def describe(
     report["hard_state"] = inspection.stable(Part.HARD_STATE, path / HARD_STATE_NAME, inspection.hard_state)
     report["log"] = inspection.stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
     report["snapshots"] = inspection.stable(Part.SNAPSHOT, path / SNAPSHOT_DIRECTORY, inspection.snapshots)
-    report["state_machine"], problems = state_machine
-    has_data = inspection.state_machine(report["state_machine"], problems)
+    machine_report, machine_problems = state_machine
+    report["state_machine"] = machine_report
+    has_data_of_point = inspection.state_machine(machine_report, machine_problems)
     for snapshot in report["snapshots"] or ():
-        if snapshot["is_point"] and not has_data:  # a point's data is in the state machine
+        if snapshot["is_point"] and not has_data_of_point:
             snapshot["is_whole"] = False
-    report["unverified"] = []
-    if report["state_machine"] is None:
-        report["unverified"] = [f"{STATE_MACHINE_DIRECTORY}/{name}" for name in inspection.application_files()]
+    unverified_names = inspection.application_files() if machine_report is None else []
+    report["unverified"] = [f"{STATE_MACHINE_DIRECTORY}/{name}" for name in unverified_names]
     report["served_class"] = inspection.served_class()
     report["retired"] = inspection.retired()
     report["contact"] = inspection.contact()
-    identity = inspection.found_identity
     report["problems"] = inspection.problems
     report["notes"] = inspection.notes
+    identity = inspection.found_identity
     node_id = identity.node_id if identity is not None else None
     report["next"] = next_steps(inspection.problems, path, node_id, inspection.membership()) if inspection.problems else []
     return report
@@ -200,6 +201,8 @@ class _Inspection:
     Each public method inspects one part, and adds errors to `problems` and other facts worth knowing
     to `notes`. Later parts are compared with what was read before, so the order matters: identity,
     hard state, log, snapshots, state machine.
+
+    A *point* is a snapshot without data of its own. It marks an entry that the state machine holds durably.
     """
 
     def __init__(self, path: Path, progress: Progress) -> None:
@@ -218,8 +221,10 @@ class _Inspection:
         """The memberships in the readable part of the log."""
 
     def stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
-        """Return the result of `look`, or None if the part is unreadable. Call `look` again if the
-        files changed meanwhile.
+        """Return the result of `look`, or None if the part is unreadable.
+
+        If `look` adds a problem or a note while the files change, it may have seen a write in progress.
+        Its findings are then dropped, and it is called again.
         """
         problem_count = len(self.problems)
         note_count = len(self.notes)
@@ -236,6 +241,11 @@ class _Inspection:
 
     def directory(self) -> None:
         """Check owner, mode, interrupted wipes and unknown files."""
+        self._note_owner_and_mode()
+        self._note_interrupted_work()
+        self._note_strays(self._path, self._belongs_in_directory)
+
+    def _note_owner_and_mode(self) -> None:
         status = self._path.stat()
         if stat.S_IMODE(status.st_mode) & 0o077:
             self.notes.append(
@@ -245,6 +255,8 @@ class _Inspection:
             self.notes.append(
                 f"the directory belongs to user {status.st_uid}; a node that runs as another user refuses to start"
             )
+
+    def _note_interrupted_work(self) -> None:
         for name in PLAN_NAMES:
             if not self._is_retired and (self._path / name).exists():
                 self.notes.append(
@@ -256,11 +268,12 @@ class _Inspection:
             )
         elif (self._path / INCOMING_NAME).exists():
             self.notes.append(f"{INCOMING_NAME}: a new cluster's data was not completed; the next start removes it")
-        self._note_strays(
-            self._path, lambda name: name in {*_NODE_FILES, INCOMING_NAME} or self._is_aside(self._path / name)
-        )
+
+    def _belongs_in_directory(self, name: str) -> bool:
+        return name in _NODE_FILES or name == INCOMING_NAME or self._is_aside(self._path / name)
 
     def _is_aside(self, directory: Path) -> bool:
+        """Return whether `directory` holds data that a wipe, an undo or a replacement has set aside."""
         return holds_retired_data(directory, self._files) or is_replaced(directory, self._files)
 
     def _note_strays(self, directory: Path, is_ours: Callable[[str], bool]) -> None:
@@ -321,10 +334,10 @@ class _Inspection:
             self._check_never_created(directory)
             return None
         marks = read_marks(self._path, self._files)
-        on_disk = segment_paths(directory, self._files)
-        paths = [on_disk[first] for first in sorted(on_disk) if first <= marks.newest]
+        by_first_index = segment_paths(directory, self._files)
+        paths = [by_first_index[index] for index in sorted(by_first_index) if index <= marks.newest]
         self._inspect(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
-        self._log = None
+        self._log = None  # `stable` may have called this method before
         segments, outline, last, is_complete = self._segments(paths, marks)
         if is_complete:
             self._inspect(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
@@ -354,23 +367,25 @@ class _Inspection:
         previous_segment: _FullSegment | None = None
         for path in paths:
             data = self._files.read_whole(path)
-            previous = last if reports else None
-            load = partial(load_segment, data, path, previous, marks, is_newest=path is paths[-1])
+            end_of_previous = None if previous_segment is None else last
+            load = partial(load_segment, data, path, end_of_previous, marks, is_newest=path is paths[-1])
             loaded = self._inspect(Part.LOG, path, load)
             self._progress(len(data), path.name)
             is_sound = loaded is not None
-            if loaded is None and self.problems[-1]["record"] is not None:  # the records before that one are readable
-                loaded = salvaged(data, path)
-            if loaded is not None:
-                header, scan = loaded
-                last = scan.last
-                outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
-                reports.append(self._segment(path, header.first_index, scan, len(data), is_sound=is_sound))
-                if previous_segment is not None:  # its index can be checked only with the header of this segment
-                    reports[-2]["index"] = self._index(previous_segment, header)
-                previous_segment = _FullSegment(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
+            if not is_sound:
+                loaded = _readable_start(data, path, problem=self.problems[-1])  # the problem that `_inspect` added
+            if loaded is None:
+                return _ReadSegments(reports, outline, last, is_complete=False)
+            header, scan = loaded
+            last = scan.last
+            outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
+            report = self._segment(path, header.first_index, scan, len(data), is_sound=is_sound)
+            if previous_segment is not None:  # its index can be checked only with the header of this segment
+                reports[-1]["index"] = self._index(previous_segment, header)
+            reports.append(report)
             if not is_sound:
                 return _ReadSegments(reports, outline, last, is_complete=False)
+            previous_segment = _FullSegment(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
         return _ReadSegments(reports, outline, last, is_complete=True)
 
     def _check_belongs_to_vote(self, directory: Path) -> None:
@@ -392,21 +407,31 @@ class _Inspection:
         paths = sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
         inspected = [self._inspect(Part.SNAPSHOT, path, partial(self._snapshot, path)) for path in paths]
         reports = [report for report in inspected if report is not None]
-        purged = self._log.purged if self._log is not None else BEFORE_LOG
-        covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
-        if self._log is None or purged.index <= covered:
-            return reports
-        # No snapshot covers the purged entries. The spare point in the log's directory may stand in for one.
-        point = read_spare_point(self._path, self._files, self._log)
-        is_unreadable = len(reports) < len(paths)
-        if point is not None and has_state_files(self._path, self._files) and not is_unreadable:
-            self.notes.append("the newest snapshot is missing; the next start makes it again from the state machine")
-            self._newest_snapshot = point
-            reports.append(_snapshot_report(point, is_whole=True))
-        else:
-            message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
-            self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
+        stand_in = self._check_purged_entries_covered(directory, are_all_readable=len(reports) == len(paths))
+        if stand_in is not None:
+            self._newest_snapshot = stand_in
+            reports.append(_snapshot_report(stand_in, is_whole=True))
         return reports
+
+    def _check_purged_entries_covered(self, directory: Path, *, are_all_readable: bool) -> SnapshotMeta | None:
+        """Add a problem if no snapshot covers the entries that the log has purged.
+
+        Returns:
+            The spare point from the log's directory, if it stands in for a missing snapshot, or else None.
+        """
+        if self._log is None:
+            return None
+        purged = self._log.purged
+        covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
+        if purged.index <= covered:
+            return None
+        spare_point = read_spare_point(self._path, self._files, self._log)
+        if spare_point is not None and has_state_files(self._path, self._files) and are_all_readable:
+            self.notes.append("the newest snapshot is missing; the next start makes it again from the state machine")
+            return spare_point
+        message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
+        self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
+        return None
 
     def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
         """Add the state machine's problems, and check that it matches the log and the snapshots.
@@ -419,11 +444,12 @@ class _Inspection:
         """
         point = self._point()
         # A point has no data of its own, so it cannot rebuild a damaged state machine.
-        damage_kind = None if point is None else Kind.LOST_ENTRIES
-        is_trusted = self._check_trusted(report or {}, damage_kind)
+        damage_kind = Kind.REBUILDABLE if point is None else Kind.LOST_ENTRIES
+        is_trusted = self._check_trusted(report or {}, damage_kind)  # removes "applied" from another cluster's report
+        applied = BEFORE_LOG
         if report is not None:
             report["is_salvageable"] = is_trusted and "applied" in report
-        applied = log_id_in((report or {}).get("applied"))
+            applied = log_id_in(report.get("applied"))
         for problem in problems:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
             self._problem(error, Part.STATE_MACHINE, damage_kind)
@@ -431,10 +457,12 @@ class _Inspection:
         is_applied_known = report is not None or not self.application_files()  # an application's files are not read
         if point is None:
             has_data = True
-        elif is_intact and is_applied_known:
+        elif not is_intact:
+            has_data = False
+        elif is_applied_known:
             has_data = self._check_reaches_point(applied, point)
         else:
-            has_data = is_intact
+            has_data = True  # nothing shows that the data is missing
         self._check_continued(applied)
         return has_data
 
@@ -448,7 +476,7 @@ class _Inspection:
             return False
         return True
 
-    def _check_trusted(self, report: Report, damage_kind: Kind | None) -> bool:
+    def _check_trusted(self, report: Report, damage_kind: Kind) -> bool:
         """Return whether the state machine's data may be used where its checksums match.
 
         It may not if it belongs to another cluster, or was found to differ from that of the other nodes.
@@ -468,7 +496,7 @@ class _Inspection:
             self._problem(Damaged(note.differs, path=str(directory / DAMAGE_FILE)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
         return not note.differs
 
-    def _check_cluster_of_data(self, report: Report, damage_kind: Kind | None) -> bool:
+    def _check_cluster_of_data(self, report: Report, damage_kind: Kind) -> bool:
         """Add a problem if the state machine and the identity name different clusters. Return False if the
         state machine is the foreign part.
 
@@ -476,7 +504,9 @@ class _Inspection:
         """
         identity = self.found_identity
         cluster_id = report.get("cluster_id", "")
-        if identity is None or not cluster_id or identity.cluster_id in {"", cluster_id}:
+        if identity is None or not identity.cluster_id or not cluster_id:
+            return True  # there is nothing to compare
+        if identity.cluster_id == cluster_id:
             return True
         if self._is_unknown_member():
             message = f"the identity belongs to another cluster than the data, which belongs to cluster {cluster_id[:8]}"
@@ -551,14 +581,21 @@ class _Inspection:
         for name in self._files.names(self._path):
             directory = self._path / name
             if self._is_aside(directory):
-                reason = None
-                with suppress(OSError):
-                    reason = why_replaced(directory, self._files)
-                    if reason is None and (note := read_note(directory, self._files)) is not None:
-                        reason = note.recovery.reason
+                reason = self._why_set_aside(directory)
                 size_bytes = sum(size for _, size, _ in fingerprint(directory))
                 reports.append({"name": name, "size_bytes": size_bytes, "reason": reason})
         return reports
+
+    def _why_set_aside(self, directory: Path) -> str | None:
+        """Return the reason in the note of a replacement or of a wipe, or None if neither can be read."""
+        with suppress(OSError):
+            reason = why_replaced(directory, self._files)
+            if reason is not None:
+                return reason
+            wipe = read_note(directory, self._files)
+            if wipe is not None:
+                return wipe.recovery.reason
+        return None
 
     def contact(self) -> Report | None:
         """Return when the log last held every entry of the leader."""
@@ -651,6 +688,11 @@ class _Inspection:
 
     def _problem(self, error: StorageError, part: Part, kind: Kind | None = None) -> None:
         self.problems.append(problem_of(error, part, kind))
+
+
+def _readable_start(data: bytes, path: Path, problem: Report) -> tuple[SegmentHeader, Scan] | None:
+    """Return the part of a segment before its damaged record, or None if `problem` is not about a record."""
+    return None if problem["record"] is None else salvaged(data, path)
 
 
 def _is_temporary(name: str) -> bool:
