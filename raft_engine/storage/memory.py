@@ -43,27 +43,29 @@ class MemoryLog:
         with self._lock:
             entries = list(self._entries)
             purged = self._purged
-        leaders = groupby(entries, key=attrgetter("term", "node_id"))
-        runs = tuple(LogRun(next(run).index, term, node_id) for (term, node_id), run in leaders)
-        return LogState(purged, entries[-1].log_id if entries else purged, runs, tuple(memberships_in(entries)))
+        entries_by_leader = groupby(entries, key=attrgetter("term", "node_id"))
+        runs = tuple(LogRun(next(run).index, term, node_id) for (term, node_id), run in entries_by_leader)
+        last = entries[-1].log_id if entries else purged
+        return LogState(purged, last, runs, tuple(memberships_in(entries)))
 
     def hard_state(self) -> HardState:
         return self._hard_state
 
     def read(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
         with self._lock:
-            first = after - self._purged.index
-            last = upto - self._purged.index
-            if first < 0 or last > len(self._entries) or first >= last:
-                end = self._purged.index + len(self._entries)
+            start = after - self._purged.index
+            stop = upto - self._purged.index
+            if not 0 <= start < stop <= len(self._entries):
+                log_first = self._purged.index + 1
+                log_last = self._purged.index + len(self._entries)
                 raise StorageError(
-                    f"entries {after + 1} to {upto} are not in the log ({self._purged.index + 1} to {end})", path=_MEMORY
+                    f"entries {after + 1} to {upto} are not in the log ({log_first} to {log_last})", path=_MEMORY
                 )
-            entries = self._entries[first:last]
-        total = 0
+            entries = self._entries[start:stop]
+        total_bytes = 0
         for count, entry in enumerate(entries):
-            total += len(entry.record)
-            if total > bytes_max and count > 0:
+            total_bytes += len(entry.record)
+            if total_bytes > bytes_max and count > 0:  # the first entry is returned whatever its size
                 return entries[:count]
         return entries
 
@@ -129,7 +131,7 @@ class MemorySnapshots:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._newest: _Complete | None = None
-        self._replaced: _Complete | None = None  # may still be sent to a target
+        self._replaced: _Complete | None = None  # the snapshot before the newest, which a transfer may still be reading
         self._receiving: _Partial | None = None
 
     def newest(self) -> SnapshotMeta | None:
@@ -159,15 +161,17 @@ class MemorySnapshots:
                 return meta.size_bytes, True
             if self._receiving is None or self._receiving.meta != meta:
                 self._receiving = _Partial(meta, bytearray())
-            have = self._receiving.data
-            if offset <= len(have) and offset + len(data) <= meta.size_bytes:
-                have += data[len(have) - offset :]
-            if len(have) < meta.size_bytes or not done:
-                return len(have), False
-            if not _is_undamaged(bytes(have), meta):
+            received = self._receiving.data
+            leaves_no_gap = offset <= len(received)
+            fits_snapshot = offset + len(data) <= meta.size_bytes
+            if leaves_no_gap and fits_snapshot:
+                received.extend(data[len(received) - offset :])  # without the bytes that are stored already
+            if len(received) < meta.size_bytes or not done:
+                return len(received), False
+            if not _is_undamaged(bytes(received), meta):
                 self._receiving = None
                 return 0, False
-            return len(have), True
+            return len(received), True
 
     def adopt(self, meta: SnapshotMeta) -> None:
         with self._lock:

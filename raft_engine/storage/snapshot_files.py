@@ -5,8 +5,9 @@ except for the configured number of copies (by default none). A file that is bei
 so the transfer can end even if the snapshot was removed. Incomplete files are removed at the next
 start after a crash, and at once after an error, as the disk may be full.
 
-A point is a snapshot without data (`runtime/durable_points.py`). The file that a leader sends for a
-point waits here under the point's id, until the state machine takes the file.
+A *point* is a snapshot without data, for a state machine that keeps its own state durable
+(`runtime/durable_points.py`). For a point, a leader sends its state machine's file. That file waits here
+under the point's id, until the receiver's state machine takes it.
 Source: Raft paper 7; dissertation 5.1; openraft `storage/v2/raft_state_machine.rs`.
 """
 
@@ -178,8 +179,9 @@ class SnapshotFiles:
 
     def newest(self) -> SnapshotMeta | None:
         # The event loop calls this method, so it must not wait for the lock, which is held during disk calls.
-        last = self._kept[-1:]
-        return last[0] if last else None
+        # A slice reads the list in one step, even while another thread changes it.
+        newest_or_empty = self._kept[-1:]
+        return newest_or_empty[0] if newest_or_empty else None
 
     def is_newest_missing(self) -> bool:
         """Return whether another program has deleted the file of the newest snapshot."""
@@ -225,12 +227,12 @@ class SnapshotFiles:
         descriptor = self._files.open(path, create=True)
         with on_error(self._files.close, descriptor):
             self._files.unlink(path)
-            meta = msgspec.structs.replace(
-                meta, size_bytes=self._write_all(descriptor, encode_snapshot(meta, chunks), is_optional=True)
-            )
+            size = self._write_all(descriptor, encode_snapshot(meta, chunks), is_optional=True)
+            meta = msgspec.structs.replace(meta, size_bytes=size)
         return meta, HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
     def _save(self, meta: SnapshotMeta, pieces: Iterable[bytes]) -> SnapshotMeta:
+        """Write an encoded snapshot durably and publish it. Return `meta`, with the file's size unless it is a point."""
         path = self.directory / _BUILDING_NAME
         with self._building:
             self._ensure_directory()
@@ -313,18 +315,18 @@ class SnapshotFiles:
                 return meta.size_bytes, True
             try:
                 receiving = self._receive_into(meta)
-                if data and offset == receiving.received_bytes == 0:
+                begins_file = offset == 0 and receiving.received_bytes == 0
+                if data and begins_file:
                     require_space(self._files, self.directory, meta.size_bytes)
                 self._append(receiving, offset, data, on_data)
-                if done and receiving.received_bytes == meta.size_bytes and not receiving.is_verified:
+                is_complete = done and receiving.received_bytes == meta.size_bytes
+                if is_complete and not receiving.is_verified:
                     self._verify(receiving, check_file)
             except SnapshotDeferred as error:
                 self._reject(meta, str(error), lacks_space=True)
                 return 0, False
             except OSError:
-                with suppress(OSError):
-                    self._forget_receiving()
-                self._discard(self.directory / _RECEIVING_NAME)
+                self._abandon_transfer()
                 raise
             return receiving.received_bytes, receiving.is_verified
 
@@ -356,7 +358,8 @@ class SnapshotFiles:
             self._forget_receiving()
         with self._lock:
             while self._sending:
-                self._files.close(self._sending.popitem()[1])
+                _snapshot_id, descriptor = self._sending.popitem()
+                self._files.close(descriptor)
 
     # --- building and publishing ------------------------------------------------------------------
 
@@ -369,27 +372,31 @@ class SnapshotFiles:
     def _write_all(self, descriptor: int, pieces: Iterable[bytes], *, is_optional: bool = False) -> int:
         """Write pieces one after the other in few large writes, and return their total size.
 
+        Args:
+            is_optional: Whether to give up when space is short, instead of filling the disk.
+
         Raises:
             SnapshotDeferred: The file is optional, and the disk is becoming full.
         """
-        size = synced = 0
-        waiting: list[bytes] = []
-        waiting_bytes = 0
+        written_bytes = 0
+        flushed_bytes = 0  # the part of `written_bytes` that was passed to the disk, so that the final sync is short
+        buffer: list[bytes] = []
+        buffered_bytes = 0
         for piece in pieces:
-            waiting.append(piece)
-            waiting_bytes += len(piece)
-            if waiting_bytes >= _WRITE_BYTES:
+            buffer.append(piece)
+            buffered_bytes += len(piece)
+            if buffered_bytes >= _WRITE_BYTES:
                 if is_optional:
-                    require_space(self._files, self.directory, waiting_bytes, size)
-                self._files.pwrite(descriptor, b"".join(waiting), size)
-                size += waiting_bytes
-                waiting = []
-                waiting_bytes = 0
-            if size - synced >= WRITE_BEHIND_BYTES:
+                    require_space(self._files, self.directory, buffered_bytes, written_bytes)
+                self._files.pwrite(descriptor, b"".join(buffer), written_bytes)
+                written_bytes += buffered_bytes
+                buffer = []
+                buffered_bytes = 0
+            if written_bytes - flushed_bytes >= WRITE_BEHIND_BYTES:
                 self._files.write_behind(descriptor)
-                synced = size
-        self._files.pwrite(descriptor, b"".join(waiting), size)
-        return size + waiting_bytes
+                flushed_bytes = written_bytes
+        self._files.pwrite(descriptor, b"".join(buffer), written_bytes)
+        return written_bytes + buffered_bytes
 
     def _discard(self, path: Path) -> None:
         """Remove an unfinished file. Errors are ignored, as the original error is reported."""
@@ -415,17 +422,15 @@ class SnapshotFiles:
     def _remove_old(self) -> list[int]:
         """Remove the snapshots beyond the number to keep, and every point that is not the newest snapshot.
 
-        A large file that nobody reads only loses its name here. Return the descriptors of such files,
-        which the caller must pass to `free` or close.
+        Deleting a large file at once would delay the syncs on its disk (`gradual_delete`). So if nobody
+        reads such a file, it only loses its name here. Return the descriptors of these files, which the
+        caller must pass to `free` or close.
         """
         unnamed = []
-        recent = self._kept[-self._keep :]
-        for old in self._kept[:-1]:
-            is_kept_as_copy = old in recent and not old.is_point
-            if is_kept_as_copy:
-                continue
+        for old in self._obsolete_snapshots():
             path = self._path(old.snapshot_id)
-            is_large = old.size_bytes > STEP_BYTES and not old.is_point  # a point's size is that of the state machine
+            # A point's file is always small. Its `size_bytes` is the size of the state machine.
+            is_large = old.size_bytes > STEP_BYTES and not old.is_point
             with suppress(FileNotFoundError):
                 if is_large and not self._is_read(old.snapshot_id):
                     unnamed.append(unname(self._files, path))
@@ -433,6 +438,11 @@ class SnapshotFiles:
                     self._files.unlink(path)
             self._kept.remove(old)
         return unnamed
+
+    def _obsolete_snapshots(self) -> list[SnapshotMeta]:
+        """Return the snapshots that are neither the newest nor kept as a copy of the data, oldest first."""
+        copies = [meta for meta in self._kept[-self._keep :] if not meta.is_point]
+        return [meta for meta in self._kept[:-1] if meta not in copies]
 
     def _is_read(self, snapshot_id: str) -> bool:
         """Return whether the snapshot's file is open for sending or reading."""
@@ -446,18 +456,15 @@ class SnapshotFiles:
 
         A transfer whose file was deleted begins again.
         """
-        if (
-            self._receiving is None
-            or self._receiving.meta != meta
-            or not self._files.exists(self.directory / _RECEIVING_NAME)
-        ):
-            if not _ID_PATTERN.fullmatch(meta.snapshot_id):
-                raise StorageError(f"{meta.snapshot_id!r} is not a snapshot id", path=str(self.directory))
-            self._forget_receiving()
-            self._ensure_directory()
-            descriptor = self._files.open(self.directory / _RECEIVING_NAME, create=True)
-            self._receiving = _Receiving(meta, descriptor)
-            self._files.cut(descriptor, 0)
+        path = self.directory / _RECEIVING_NAME
+        if self._receiving is not None and self._receiving.meta == meta and self._files.exists(path):
+            return self._receiving
+        self._check_id(meta.snapshot_id)
+        self._forget_receiving()
+        self._ensure_directory()
+        descriptor = self._files.open(path, create=True)
+        self._receiving = _Receiving(meta, descriptor)
+        self._files.cut(descriptor, 0)
         return self._receiving
 
     def _append(self, receiving: _Receiving, offset: int, data: bytes, on_data: OnData | None) -> None:
@@ -466,16 +473,18 @@ class SnapshotFiles:
         A chunk is ignored if it has no such bytes, would leave a gap, or reaches beyond the snapshot's size.
         """
         end = offset + len(data)
-        continues_file = offset <= receiving.received_bytes < end
-        if continues_file and end <= receiving.meta.size_bytes:
-            missing = data[receiving.received_bytes - offset :]
-            self._files.pwrite(receiving.descriptor, missing, receiving.received_bytes)
-            if on_data is not None:
-                on_data(receiving.received_bytes, missing)
-            receiving.received_bytes += len(missing)
-            if receiving.received_bytes - receiving.flushed_bytes >= WRITE_BEHIND_BYTES:
-                self._files.write_behind(receiving.descriptor)
-                receiving.flushed_bytes = receiving.received_bytes
+        leaves_gap = offset > receiving.received_bytes
+        has_new_bytes = end > receiving.received_bytes
+        if leaves_gap or not has_new_bytes or end > receiving.meta.size_bytes:
+            return
+        new_bytes = data[receiving.received_bytes - offset :]
+        self._files.pwrite(receiving.descriptor, new_bytes, receiving.received_bytes)
+        if on_data is not None:
+            on_data(receiving.received_bytes, new_bytes)
+        receiving.received_bytes += len(new_bytes)
+        if receiving.received_bytes - receiving.flushed_bytes >= WRITE_BEHIND_BYTES:
+            self._files.write_behind(receiving.descriptor)
+            receiving.flushed_bytes = receiving.received_bytes
 
     def _reject(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
         _logger.warning("the snapshot %s is rejected and will be fetched again: %s", meta.snapshot_id, reason)
@@ -505,6 +514,12 @@ class SnapshotFiles:
             self._receiving = None
             self._files.close(descriptor)
 
+    def _abandon_transfer(self) -> None:
+        """Close and remove the file of a failed transfer. Errors are ignored, as the original error is reported."""
+        with suppress(OSError):
+            self._forget_receiving()
+        self._discard(self.directory / _RECEIVING_NAME)
+
     # --- reading ----------------------------------------------------------------------------------
 
     def _reader(self, descriptor: int) -> ReadAt:
@@ -520,29 +535,41 @@ class SnapshotFiles:
         descriptor = self._files.open(self._path(snapshot_id), write=False)
         self._sending[snapshot_id] = descriptor
         if len(self._sending) > OPEN_SNAPSHOTS_MAX:
-            self._files.close(self._sending.popitem(last=False)[1])
+            _oldest_id, oldest_descriptor = self._sending.popitem(last=False)
+            self._files.close(oldest_descriptor)
         return descriptor
 
     def _path(self, snapshot_id: str) -> Path:
+        self._check_id(snapshot_id)
+        return self.directory / (snapshot_id + SNAPSHOT_SUFFIX)
+
+    def _check_id(self, snapshot_id: str) -> None:
         if not _ID_PATTERN.fullmatch(snapshot_id):
             raise StorageError(f"{snapshot_id!r} is not a snapshot id", path=str(self.directory))
-        return self.directory / (snapshot_id + SNAPSHOT_SUFFIX)
 
     # --- starting ---------------------------------------------------------------------------------
 
     def _start(self) -> None:
         make_directory(self.directory, self._files)
+        self._remove_temporary_files()
+        on_disk = read_snapshot_metas(self.directory, self._files)
+        # If a full snapshot was lost, a point may have been made for the same entry. An operator may have
+        # put the full snapshot back since, so at the same entry it counts as newer than a point.
+        self._kept = sorted(on_disk, key=lambda meta: (meta.last_log_id, not meta.is_point))
+        self._files.fsync_dir(self.directory)
+        for descriptor in self._remove_old():
+            self._files.close(descriptor)  # frees the space at once, which delays nobody, as no requests are served yet
+        self._remove_obsolete_received_files()
+
+    def _remove_temporary_files(self) -> None:
         for name in self._files.names(self.directory):
             if name.endswith(".tmp"):
                 self._files.unlink(self.directory / name)
-        found = read_snapshot_metas(self.directory, self._files)
-        # At the same entry, a full snapshot counts as newer than a point. An operator may have put back
-        # the lost snapshot for which that point was made.
-        self._kept = sorted(found, key=lambda meta: (meta.last_log_id, not meta.is_point))
-        self._files.fsync_dir(self.directory)
-        for descriptor in self._remove_old():
-            self._files.close(descriptor)  # at once, as no requests are served yet
-        # Only the newest snapshot may still have a received file that waits for its installation.
+
+    def _remove_obsolete_received_files(self) -> None:
+        """Remove the files that leaders sent for points, except that of the newest snapshot, which may
+        still wait for its installation.
+        """
         wanted = [received_path(self.directory, meta).name for meta in self._kept[-1:]]
         for name in self._files.names(self.directory):
             if name.endswith(RECEIVED_SUFFIX) and name not in wanted:
@@ -557,8 +584,9 @@ def received_path(directory: Path, point: SnapshotMeta) -> Path:
 def read_own_meta(read_at: Callable[[int, int], bytes], size: int, path: Path, files: Files) -> SnapshotMeta:
     """Return the metadata in a file of a directory of snapshots.
 
-    A file is named after its snapshot's id, which has random bits. If no file in the directory has the
-    name that belongs to this content, the content has come from elsewhere.
+    A file is named after its snapshot's id, which has random bits. So the id inside the file must name
+    either this file or, if this file is a copy, another file in the directory. Otherwise the content has
+    come from elsewhere.
 
     Raises:
         Damaged: The header or the end is altered, or the directory has no snapshot of that name.

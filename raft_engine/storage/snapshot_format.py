@@ -4,10 +4,14 @@
     chunks    length, CRC-32, bytes: as the state machine returned them
     trailer   a length no chunk can have, number of chunks, size of the whole, CRC-32 of everything before
 
-The metadata in the header has `size_bytes` 0, because the header is written before the size is
-known; the trailer has the size. Version 2 is a point: it has no chunks, and `size_bytes` is the
-size of the state machine's files. Every other snapshot has version 1. The double checksum follows
-LevelDB's blocks and etcd's snapshot hash.
+There are two kinds of snapshot:
+
+- A *full* snapshot has version 1. The metadata in its header has `size_bytes` 0, because the header is
+  written before the size is known. The trailer has the size.
+- A *point* has version 2. It has no chunks, because the state machine keeps its own state durable, and
+  its `size_bytes` is the size of the state machine's files.
+
+The checksum of each chunk follows LevelDB's blocks, and that of the whole follows etcd's snapshot hash.
 """
 
 from __future__ import annotations
@@ -27,7 +31,9 @@ from raft_engine.types.membership import StoredMembership
 from raft_engine.types.snapshot import POINT_SUFFIX, SnapshotMeta
 
 VERSION: Final = 2
-"""The newest version that a reader accepts. Only points are written with it."""
+"""The newest version that a reader accepts."""
+_POINT_VERSION: Final = 2
+"""The version of a point."""
 _FULL_VERSION: Final = 1
 """The version of a snapshot that holds its own data."""
 CHUNK_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -42,6 +48,7 @@ _TRAILER: Final = struct.Struct("<IIQI")
 _TRAILER_MARK: Final = 0xFFFFFFFF
 _TRAILER_CRC_AT: Final = _TRAILER.size - 4
 _SIZE_UNKNOWN: Final = 2**63
+"""Stands for the size of a snapshot that is followed by other bytes. It is too large to limit any length."""
 _meta_encoder = msgspec.msgpack.Encoder()
 _meta_decoder = msgspec.msgpack.Decoder(SnapshotMeta)
 
@@ -66,7 +73,7 @@ def new_point(last_log_id: LogId, membership: StoredMembership, size_bytes: int,
 
 def encode_point(meta: SnapshotMeta) -> Iterator[bytes]:
     """Yield the encoded point in pieces."""
-    return _encode(VERSION, meta, ())
+    return _encode(_POINT_VERSION, meta, ())
 
 
 def encode_snapshot(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -81,21 +88,23 @@ def encode_snapshot(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[byt
 
 def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytes]:
     encoded_meta = _meta_encoder.encode(meta)
-    covered = _HEADER.pack(_MAGIC, version, 0, len(encoded_meta), 0)[:-4]
-    header = covered + zlib.crc32(encoded_meta, zlib.crc32(covered)).to_bytes(4, "little") + encoded_meta
+    header_fields = _HEADER.pack(_MAGIC, version, 0, len(encoded_meta), 0)[:-4]  # without the place of the CRC
+    header_crc = zlib.crc32(encoded_meta, zlib.crc32(header_fields))
+    header = header_fields + header_crc.to_bytes(4, "little") + encoded_meta
     yield header
     size = len(header)
-    running = zlib.crc32(header)
-    count = 0
+    running_crc = zlib.crc32(header)
+    chunk_count = 0
     for chunk in _split(chunks):
-        crc = zlib.crc32(chunk)
-        prefix = _CHUNK.pack(len(chunk), crc)
+        chunk_crc = zlib.crc32(chunk)
+        prefix = _CHUNK.pack(len(chunk), chunk_crc)
         yield prefix + chunk
-        running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
+        running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
         size += _CHUNK.size + len(chunk)
-        count += 1
-    covered = _TRAILER.pack(_TRAILER_MARK, count, size + _TRAILER.size, 0)[:_TRAILER_CRC_AT]
-    yield covered + zlib.crc32(covered, running).to_bytes(4, "little")
+        chunk_count += 1
+    trailer_fields = _TRAILER.pack(_TRAILER_MARK, chunk_count, size + _TRAILER.size, 0)[:_TRAILER_CRC_AT]
+    total_crc = zlib.crc32(trailer_fields, running_crc)
+    yield trailer_fields + total_crc.to_bytes(4, "little")
 
 
 def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -117,14 +126,15 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
         NewerFormat: A later version wrote the data.
     """
     meta, header = _read_header(read_at, size, path)
-    if meta.is_point and list(_chunks(read_at, header, size, path)):
-        raise Damaged("a point has data", path=path, offset=len(header))
-    trailer = read_at(size - _TRAILER.size, _TRAILER.size)
-    if len(trailer) != _TRAILER.size:
-        raise Damaged("the snapshot is cut short", path=path, offset=size - _TRAILER.size)
+    if meta.is_point:
+        chunks = list(_chunks(read_at, header, size, path))  # also verifies the checksum of the whole
+        if chunks:
+            raise Damaged("a point has data", path=path, offset=len(header))
+    trailer_offset = size - _TRAILER.size
+    trailer = _read_exactly(read_at, trailer_offset, _TRAILER.size, path)
     mark, _count, total_bytes, _crc = _TRAILER.unpack(trailer)
     if mark != _TRAILER_MARK or total_bytes != size:
-        raise Damaged("the snapshot does not end with a valid trailer", path=path, offset=size - _TRAILER.size)
+        raise Damaged("the snapshot does not end with a valid trailer", path=path, offset=trailer_offset)
     return meta
 
 
@@ -164,35 +174,50 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
     If `size` is None, other bytes may follow the snapshot, and the trailer is recognised by its mark.
     """
     offset = len(header)
-    running = zlib.crc32(header)
-    count = 0
-    end = (size or _SIZE_UNKNOWN) - _TRAILER.size
-    while offset < end:
+    running_crc = zlib.crc32(header)
+    chunk_count = 0
+    trailer_offset = (size or _SIZE_UNKNOWN) - _TRAILER.size
+    while offset < trailer_offset:
         prefix = read_at(offset, _CHUNK.size)
-        # A prefix that is cut short counts as the trailer's mark, so that one of the checks below reports it.
-        length, crc = _CHUNK.unpack(prefix) if len(prefix) == _CHUNK.size else (_TRAILER_MARK, 0)
+        if len(prefix) == _CHUNK.size:
+            length, chunk_crc = _CHUNK.unpack(prefix)
+        else:
+            # The data ends here. With a known size, the mark is reported as an impossible length.
+            # Without one, it is reported as a trailer that is cut short.
+            length, chunk_crc = _TRAILER_MARK, 0
         if length == _TRAILER_MARK and size is None:
-            end = offset
+            trailer_offset = offset
             break
-        if length > CHUNK_BYTES_MAX or offset + _CHUNK.size + length > end:
+        chunk_end = offset + _CHUNK.size + length
+        if length > CHUNK_BYTES_MAX or chunk_end > trailer_offset:
             raise Damaged("a snapshot chunk has an impossible length", path=path, offset=offset)
         chunk = read_at(offset + _CHUNK.size, length)
         if len(chunk) != length:
             raise Damaged("the snapshot is cut short", path=path, offset=offset)
-        if zlib.crc32(chunk) != crc:
-            raise Damaged(f"checksum of snapshot chunk {count} does not match", path=path, offset=offset)
+        if zlib.crc32(chunk) != chunk_crc:
+            raise Damaged(f"checksum of snapshot chunk {chunk_count} does not match", path=path, offset=offset)
         yield chunk
-        running = continued_crc(zlib.crc32(prefix, running), chunk, crc)
-        offset += _CHUNK.size + length
-        count += 1
-    trailer = read_at(end, _TRAILER.size)
-    if len(trailer) != _TRAILER.size:
-        raise Damaged("the snapshot is cut short", path=path, offset=end)
-    mark, chunk_count, total_bytes, crc = _TRAILER.unpack(trailer)
-    if (mark, chunk_count, total_bytes) != (_TRAILER_MARK, count, end + _TRAILER.size):
-        raise Damaged("the snapshot's trailer does not fit its chunks", path=path, offset=end)
-    if zlib.crc32(trailer[:_TRAILER_CRC_AT], running) != crc:
-        raise Damaged("the snapshot's checksum does not match", path=path, offset=end)
+        running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
+        offset = chunk_end
+        chunk_count += 1
+    _check_trailer(read_at, trailer_offset, chunk_count, running_crc, path)
+
+
+def _check_trailer(read_at: ReadAt, offset: int, chunk_count: int, running_crc: int, path: str) -> None:
+    """Check the trailer at `offset` against the number of chunks and the CRC of all bytes before it."""
+    trailer = _read_exactly(read_at, offset, _TRAILER.size, path)
+    mark, stated_count, stated_size, stated_crc = _TRAILER.unpack(trailer)
+    if mark != _TRAILER_MARK or stated_count != chunk_count or stated_size != offset + _TRAILER.size:
+        raise Damaged("the snapshot's trailer does not fit its chunks", path=path, offset=offset)
+    if zlib.crc32(trailer[:_TRAILER_CRC_AT], running_crc) != stated_crc:
+        raise Damaged("the snapshot's checksum does not match", path=path, offset=offset)
+
+
+def _read_exactly(read_at: ReadAt, offset: int, count: int, path: str) -> bytes:
+    data = read_at(offset, count)
+    if len(data) != count:
+        raise Damaged("the snapshot is cut short", path=path, offset=offset)
+    return data
 
 
 def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
@@ -215,8 +240,8 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
 
 
 def _read_full_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, bytes]:
-    """Return the same as `_read_header`, but refuse a point, because a point must never be mistaken
-    for an empty state.
+    """Return the metadata and the header's bytes of a full snapshot. A point is refused, because it has
+    no chunks and would be mistaken for an empty state.
     """
     meta, header = _read_header(read_at, size, path)
     if meta.is_point:
@@ -228,9 +253,7 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
     """Return the metadata and the header's bytes."""
     if size < _HEADER.size + _TRAILER.size:
         raise Damaged("the snapshot is shorter than its header", path=path, offset=0)
-    fixed = read_at(0, _HEADER.size)
-    if len(fixed) != _HEADER.size:
-        raise Damaged("the snapshot is cut short", path=path, offset=0)
+    fixed = _read_exactly(read_at, 0, _HEADER.size, path)
     magic, version, _reserved, meta_bytes, crc = _HEADER.unpack(fixed)
     if magic != _MAGIC:
         raise Damaged("not a snapshot", path=path, offset=0)
@@ -243,7 +266,7 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
         raise Damaged("checksum of the snapshot's header does not match", path=path, offset=0)
     with decoding("the snapshot's metadata", path=path, offset=_HEADER.size):
         meta = _meta_decoder.decode(encoded_meta)
-    if meta.is_point != (version == VERSION):
+    if meta.is_point != (version == _POINT_VERSION):
         raise Damaged(f"snapshot {meta.snapshot_id} cannot have format {version}", path=path, offset=0)
     if not meta.is_point:
         meta = msgspec.structs.replace(meta, size_bytes=size)

@@ -1,8 +1,8 @@
 """Checks that the files of a log match.
 
-The marks durably list which segments must exist. If a segment is missing or does not follow the
-previous segment, or if durable records are altered, acknowledged entries are lost and the log must
-not be used.
+The *marks* are a small file beside the segments that durably says which segments must exist (`Marks`).
+If a segment is missing or does not follow the previous segment, or if durable records are altered,
+acknowledged entries are lost and the log must not be used.
 
 The *owner* is a random number that the marks and all segments of one log share. If a segment and the
 marks have different owners, one of the two files comes from another data directory, and the node does
@@ -49,9 +49,9 @@ class Marks(msgspec.Struct, frozen=True):
         purged: The last purged entry.
         newest: The first index of the newest segment, or 0 if there is no segment.
         truncate_after: While a truncation is in progress, the index of the last entry that stays.
-        durable: The last entry that was durable when the marks were written. The marks are also
-            written when the log is closed. Seals record this too, but the last seal may share its
-            sector with the last record.
+        durable: The last entry that was durable when the marks were written, which also happens when
+            the log is closed. The seals in a segment (`seal`) say what is durable too. But the last seal
+            may share its sector with the last record, so one damaged sector can destroy both.
         owner: The `SegmentHeader.owner` of this log's segments, or 0 if an earlier release wrote the marks.
             The segments of other nodes have the same names and valid checksums, so only this number
             tells them apart.
@@ -116,7 +116,8 @@ def check_owner(header: SegmentHeader, path: Path, marks: Marks) -> None:
     Raises:
         Damaged: One of the two files comes from another data directory.
     """
-    if header.owner and marks.owner not in {0, header.owner}:
+    are_both_known = header.owner != 0 and marks.owner != 0
+    if are_both_known and header.owner != marks.owner:
         message = f"this log segment or {MARKS_NAME} comes from another data directory"
         raise damaged_log(message, path, offset=0)
 
@@ -127,7 +128,9 @@ def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) 
     Raises:
         Damaged: The stored data is corrupt.
     """
-    if header.first_index != int(path.stem) or (last is not None and header.previous != last):
+    matches_file_name = header.first_index == int(path.stem)
+    follows_last = last is None or header.previous == last
+    if not matches_file_name or not follows_last:
         raise damaged_log(
             f"a log segment is missing or misplaced: this segment follows {header.previous}, but the previous one ends with {last}",
             path,
@@ -154,22 +157,35 @@ def load_segment(
         scan = scan_segment(data, header, str(path), upto=marks.truncate_after, durable_upto=marks.durable)
     else:
         scan = scan_segment(data, header, str(path))
+    _check_scan(scan, path, marks, is_newest=is_newest)
+    return header, scan
+
+
+def _check_scan(scan: Scan, path: Path, marks: Marks, *, is_newest: bool) -> None:
+    """Check that the scan of a segment has found every entry that was durable.
+
+    Raises:
+        Damaged: A durable entry is altered or missing.
+    """
     problem = scan.problem
-    # The marks may prove that the newest segment had more durable entries than the scan has found.
+    # A scan may end without a problem and still be too short, for example if the last records were
+    # overwritten with zeros. The marks reveal this, because they name an entry that was durable.
     is_short = is_newest and scan.last.index < marks.durable
     if is_short and problem is None:
-        problem = Problem(
-            "it is missing, although it was synced to disk", scan.end, LogIndex(scan.last.index + 1), is_rot=True
-        )
+        first_missing = LogIndex(scan.last.index + 1)
+        problem = Problem("it is missing, although it was synced to disk", scan.end, first_missing, is_rot=True)
     # The only harmless problem is an incomplete write after all durable entries. Only the newest segment can have
     # one, because a segment is synced before the next one begins.
     if problem is not None and (problem.is_rot or is_short or not is_newest):
         raise damaged_log(f"entry {problem.index}: {problem.reason}", path, offset=problem.offset, record=problem.index)
-    return header, scan
 
 
 def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: Path) -> None:
-    """Check that the log reaches its purge mark, and that the entry there is the last purged entry.
+    """Check that the log reaches the last purged entry of the marks, and agrees with its id.
+
+    Args:
+        last: The last entry of the log.
+        runs: The log's runs, in order. A run is a sequence of entries with the same term and leader.
 
     Raises:
         Damaged: The stored data is corrupt.
@@ -179,7 +195,9 @@ def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: P
         raise damaged_log(f"the log ends with {last}, before the purged entry {purged}", directory)
     if last.index == purged.index and last != purged:
         raise damaged_log(f"the log ends with {last}, but the last purged entry was {purged}", directory)
-    # Compare with the run that contains the purged entry, if the log still has that run.
-    number = bisect_right(runs, purged.index, key=lambda run: run.first_index) - 1
-    if number >= 0 and (runs[number].term, runs[number].node_id) != (purged.term, purged.node_id):
-        raise damaged_log(f"entry {purged.index} is of term {runs[number].term}, but it was purged as {purged}", directory)
+    run_number = bisect_right(runs, purged.index, key=lambda run: run.first_index) - 1
+    if run_number < 0:
+        return  # the segments no longer hold the purged entry, so there is nothing to compare
+    purged_run = runs[run_number]
+    if (purged_run.term, purged_run.node_id) != (purged.term, purged.node_id):
+        raise damaged_log(f"entry {purged.index} is of term {purged_run.term}, but it was purged as {purged}", directory)

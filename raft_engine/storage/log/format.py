@@ -40,14 +40,17 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership, decode_membership
 
 VERSION: Final = 2
-"""The newest version of a segment. In version 1 the file was filled with zeros, and in version 2
-the file was another segment before.
-"""
+"""The newest version of a segment that this program reads."""
+_ZEROED_VERSION: Final = 1
+"""The version of a segment whose file was filled with zeros."""
+_REUSED_VERSION: Final = 2
+"""The version of a segment whose file was another segment before."""
 _MAGIC: Final = b"RAFTSEGM"
 _SEGMENT_HEADER: Final = struct.Struct("<8sHHI5QI")
 SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size
 assert min(PLAIN_MARK, LEAST_MARK) > RECORD_BYTES_MAX, "a seal must not look like a record's length"
 _RECORD_CRC_FROM: Final = 8
+"""A record's checksum covers everything after its first two fields, the length and the checksum."""
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 _ZERO_STEP_BYTES: Final = 64 * 1024
 
@@ -111,7 +114,7 @@ class Scan(msgspec.Struct):
 
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
-    version = 2 if header.is_reused else 1
+    version = _REUSED_VERSION if header.is_reused else _ZEROED_VERSION
     covered = _SEGMENT_HEADER.pack(
         _MAGIC,
         version,
@@ -136,16 +139,19 @@ def decode_segment_header(data: bytes, path: str) -> SegmentHeader:
     """
     if len(data) < SEGMENT_HEADER_BYTES:
         raise Damaged("the log segment is shorter than its header", path=path, offset=0, hint=REBUILD_NODE_HINT)
-    magic, version, _, _, first_index, term, node_id, index, salt, crc = _SEGMENT_HEADER.unpack_from(data)
+    magic, version, _, _, first_index, term, node_id, previous_index, salt, crc = _SEGMENT_HEADER.unpack_from(data)
     if magic == _MAGIC and version > VERSION:
         raise NewerFormat(f"log format {version} is newer than this program knows ({VERSION})", path=path)
-    if magic != _MAGIC or version < 1 or zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or index + 1 != first_index:
+    is_known_format = magic == _MAGIC and version >= _ZEROED_VERSION
+    matches_checksum = zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]) == crc
+    follows_previous = first_index == previous_index + 1
+    if not (is_known_format and matches_checksum and follows_previous):
         raise Damaged("the log segment's header is damaged", path=path, offset=0, hint=REBUILD_NODE_HINT)
     return SegmentHeader(
         first_index=LogIndex(first_index),
-        previous=LogId(Term(term), NodeId(node_id), LogIndex(index)),
+        previous=LogId(Term(term), NodeId(node_id), LogIndex(previous_index)),
         salt=salt,
-        is_reused=version == VERSION,
+        is_reused=version == _REUSED_VERSION,
     )
 
 
@@ -159,7 +165,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     million entries. Each turn handles the data at `offset` in up to four steps:
 
     1. If it is a seal, note what the seal says and skip it.
-    2. If it may be left over from an earlier use of the file, end the scan.
+    2. If it may be left over from an earlier use of the file, and nothing says that it was durable, end the scan.
     3. If it is not a valid record with the next index, set `reason` and end the scan.
     4. Otherwise add the record to the result.
 
@@ -182,13 +188,14 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     offset = SEGMENT_HEADER_BYTES
     index = int(header.first_index)
     data_end = scan.data_end
-    trusted_until = offset if is_reused else data_end  # no leftovers lie before this offset
+    # The next three variables matter only in a reused file, where each seal announces the batch after it.
+    trusted_until = offset if is_reused else data_end  # nothing before this offset is left from an earlier use
     announced_end = offset  # the end of the last batch that a seal announces
-    unread_batch_bytes = 0  # the size of the batch that the last seal announces, or 0 once a record of it is read
+    awaits_batch = False  # whether the last seal announces a batch of which no record is read yet
     run_leader = (-1, -1)  # the term and the leader of the last record
-    term_min = header.previous.term
-    last_index = index + len(data) if upto is None else upto  # without `upto`, a limit that is never reached
-    last_header_at = len(data) - HEADER_BYTES
+    previous_term = header.previous.term
+    index_max = index + len(data) if upto is None else upto  # without `upto`, a limit that is never reached
+    header_offset_max = len(data) - HEADER_BYTES  # a record's header does not fit after this offset
     # These names are looked up once, outside the loop.
     view = memoryview(data)
     unpack = HEADER.unpack_from
@@ -196,11 +203,12 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     add_offset = scan.offsets.append
     seal_mark = seals.mark
     reason = ""  # why the data at `offset` is invalid, if the loop ends for that
-    while offset < data_end and index <= last_index:
-        if offset <= last_header_at:
+    while offset < data_end and index <= index_max:
+        # Step 1. A seal begins with its mark, at the place where a record has its length.
+        if offset <= header_offset_max:
             length, crc, version, kind, _reserved, term, node_id, record_index = unpack(data, offset)
         else:
-            length = seal_mark  # only a seal fits into the rest of the file
+            length = seal_mark  # the rest of the file is too short for a record, so try it as a seal
             crc = version = kind = term = node_id = record_index = 0
         if length == seal_mark:
             seal = seals.at(data, offset)
@@ -208,21 +216,22 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 scan.durable = max(scan.durable, seal.durable)
                 offset += seals.size
                 announced_end = offset + seal.batch_bytes
-                unread_batch_bytes = seal.batch_bytes
-                if unread_batch_bytes and seals.is_whole(data, offset, seal):
+                awaits_batch = seal.batch_bytes > 0
+                if awaits_batch and seals.is_whole(data, offset, seal):
                     trusted_until = announced_end
                 continue
+        # Step 2. Bytes that may be left from the file's earlier use count only if `durable_upto` or a
+        # later seal says that they were durable.
         if offset >= trusted_until and index > durable_upto:
-            # These bytes may be left from the file's earlier use. They count only if a later seal
-            # says that they were durable. Otherwise the segment's records end here.
             later_seals = seals.after(data, offset)
             announced_end = max(announced_end, later_seals.written)
             if later_seals.durable <= offset:
-                if unread_batch_bytes:  # without an announced batch, this is the regular end of the segment
+                if awaits_batch:  # without an announced batch, this is the regular end of the segment
                     reason = "the batch was cut short"
                 break
             trusted_until = later_seals.durable
-        if offset > last_header_at:
+        # Step 3. Check the record.
+        if offset > header_offset_max:
             reason = "the record is cut short"
             break
         if not HEADER_BYTES <= length <= RECORD_BYTES_MAX or offset + length > len(data):
@@ -236,10 +245,10 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 reason = f"invalid record version {version}"
                 break
             raise NewerFormat(f"record version {version} at byte {offset} is newer than this program knows", path=path)
-        if record_index != index or term < term_min:
+        if record_index != index or term < previous_term:
             reason = f"expected index {index}, found entry T{term}-N{node_id}.{record_index}"
             break
-        if kind >= _MEMBERSHIP:  # one comparison for both rare cases
+        if kind >= _MEMBERSHIP:  # the highest kind, so one comparison finds both memberships and unknown kinds
             if kind > _MEMBERSHIP:
                 reason = f"unknown entry kind {kind}"
                 break
@@ -249,12 +258,13 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 reason = f"the membership cannot be read: {error}"
                 break
             scan.memberships.append(StoredMembership(LogId(Term(term), NodeId(node_id), LogIndex(index)), membership))
+        # Step 4. Add the record.
         if (term, node_id) != run_leader:
             run_leader = (term, node_id)
-            term_min = term
+            previous_term = term
             scan.runs.append(LogRun(LogIndex(index), Term(term), NodeId(node_id)))
         add_offset(offset)
-        unread_batch_bytes = 0
+        awaits_batch = False
         offset += length
         index += 1
         scan.end = offset

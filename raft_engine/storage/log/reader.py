@@ -8,7 +8,7 @@ Rules:
 - A reader opens the file itself, so the segment may be removed meanwhile.
 - Old and new entries are never mixed: a read that overlaps a truncation, purge or reset starts
   over.
-- Damage of a record is recorded on disk before it is reported.
+- Damage of a record is noted on disk before it is reported (`damage_note`).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.files import Files, open_file, storage_failed
@@ -37,6 +37,19 @@ TABLES_MAX: Final = 8
 """The number of tables in memory, which is the number of followers that can read old entries at
 once. The table for 16 MiB of small entries takes 1 MiB.
 """
+
+
+class _RecordRange(NamedTuple):
+    """Consecutive records of one segment.
+
+    Attributes:
+        offsets: Where each record begins in the file.
+        end: Where the last record ends.
+    """
+
+    segment: Segment
+    offsets: array[int]
+    end: int
 
 
 class SegmentReader:
@@ -89,9 +102,8 @@ class SegmentReader:
                 verify_segment(self._files, segment.path, index)
                 segment.is_verified = True
             except (Damaged, OSError) as error:
-                with self.lock:
-                    if segment.index is not index or segment not in self._segments:
-                        continue  # the segment was dropped meanwhile
+                if not self._is_still_full(segment, index):
+                    continue
                 if isinstance(error, OSError):
                     raise storage_failed(error, "verifying the log", self._directory) from error
                 note_damage(self._directory, error, self._files)
@@ -104,15 +116,14 @@ class SegmentReader:
             Damaged: Entries are missing.
         """
         with self.lock:
-            changes = self._changes
-            written = [(segment, segment.last_index) for segment in self._segments]
-        for segment, last_index in written:
+            changes_before = self._changes
+            last_indexes = [(segment, segment.last_index) for segment in self._segments]
+        for segment, last_index in last_indexes:
             try:
                 self._check_file(segment, last_index)
             except Damaged as error:
-                with self.lock:
-                    if self._changes != changes:
-                        return  # the writer has removed entries meanwhile
+                if self._has_removed_entries_since(changes_before):
+                    return
                 note_damage(self._directory, error, self._files)
                 raise
             except OSError:
@@ -141,7 +152,7 @@ class SegmentReader:
             Damaged: The stored data is corrupt.
             OSError: A system call failed.
         """
-        table = self._table_of(segment)
+        table = self._load_table(segment)
         with self.lock:
             index = segment.index
             assert index is not None, "a sealed segment has an index"
@@ -156,7 +167,20 @@ class SegmentReader:
 
     # --- helpers ----------------------------------------------------------------------------------
 
+    def _is_still_full(self, segment: Segment, index: SegmentIndex) -> bool:
+        """Return whether the writer has neither reactivated nor removed the segment since it had this index."""
+        with self.lock:
+            return segment.index is index and segment in self._segments
+
+    def _has_removed_entries_since(self, changes_before: int) -> bool:
+        """Return whether the writer has removed entries since `_changes` had this value. If so, an
+        error in reading a file does not prove damage.
+        """
+        with self.lock:
+            return self._changes != changes_before
+
     def _check_file(self, segment: Segment, last_index: int) -> None:
+        """Check that a segment's file exists and, if it has shrunk, still holds the entry `last_index`."""
         path = segment.path
         try:
             with open_file(self._files, path, write=False) as descriptor:
@@ -171,58 +195,59 @@ class SegmentReader:
     def _read_once(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry] | None:
         """Return the entries, or None if entries were removed from the log meanwhile."""
         with self.lock:
-            changes = self._changes
-            first = self.purged.index + 1
-            last = self._segments[-1].last_index if self._segments else 0
-        if after + 1 < first or upto > last or upto <= after:
+            changes_before = self._changes
+            log_first = self.purged.index + 1
+            log_last = self._segments[-1].last_index if self._segments else 0
+        if not log_first <= after + 1 <= upto <= log_last:
             raise StorageError(
-                f"entries {after + 1} to {upto} are not in the log ({first} to {last})", path=str(self._directory)
+                f"entries {after + 1} to {upto} are not in the log ({log_first} to {log_last})", path=str(self._directory)
             )
         entries: list[Entry] = []
-        budget = bytes_max
+        remaining_bytes = bytes_max
         try:
             while after < upto:
-                part = self._read_segment(LogIndex(after + 1), upto, budget)
-                if not part or (entries and len(part[0].record) > budget):
-                    break
+                part = self._read_segment(LogIndex(after + 1), upto, remaining_bytes)
+                if not part:
+                    break  # the entry was removed meanwhile
+                if entries and len(part[0].record) > remaining_bytes:
+                    break  # only the first entry of the result may exceed `bytes_max`
                 entries += part
                 after = LogIndex(after + len(part))
-                budget -= sum(len(entry.record) for entry in part)
+                remaining_bytes -= sum(len(entry.record) for entry in part)
         except (Damaged, OSError) as error:
-            with self.lock:
-                if self._changes != changes:
-                    return None
+            if self._has_removed_entries_since(changes_before):
+                return None
             if isinstance(error, OSError):
                 raise storage_failed(error, "reading the log", self._directory) from error
             note_damage(self._directory, error, self._files)
             raise
         with self.lock:
-            return entries if self._changes == changes else None
+            return entries if self._changes == changes_before else None
 
     def _read_segment(self, first: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
         """Return entries of one segment from `first`: at least one, and as many as fit into
-        `bytes_max`.
+        `bytes_max`. Return no entries if the entry `first` was removed meanwhile.
         """
-        found = self._find(first, upto, bytes_max)
-        if found is None:
+        records = self._find(first, upto, bytes_max)
+        if records is None:
             return []
-        segment, offsets, stop = found
+        segment, offsets, end = records
         with open_file(self._files, segment.path, write=False) as descriptor:
-            data = self._files.pread(descriptor, stop - offsets[0], offsets[0])
+            data = self._files.pread(descriptor, end - offsets[0], offsets[0])
         try:
             return _decode(data, offsets, first, segment.path)
         except Damaged:
             with self.lock:
                 index = segment.index
-            if index is not None:  # the fault may be in the index, and then this raises a milder error
+            if index is not None:
+                # A wrong index makes sound records look damaged. In that case `check_index` raises its
+                # own error, which says that a restart repairs the index.
                 check_index(self._files, segment.path, index)
             raise
 
-    def _find(self, first: LogIndex, upto: LogIndex, bytes_max: int) -> tuple[Segment, array[int], int] | None:
-        """Return the segment with entry `first`, the positions of the requested records, and the
-        end of the last record.
-
-        Return None if the entry was dropped meanwhile.
+    def _find(self, first: LogIndex, upto: LogIndex, bytes_max: int) -> _RecordRange | None:
+        """Return where the requested records lie in the segment with entry `first`, or None if that
+        entry was removed meanwhile.
         """
         while True:
             with self.lock:
@@ -232,12 +257,16 @@ class SegmentReader:
                 segment = self._segments[number]
                 if segment.offsets is not None:
                     self._touch(segment)
-                    return segment, *_range_of(segment, segment.offsets, first, upto, bytes_max)
-            self._table_of(segment)  # loads the table into the segment, without the lock, for the next pass
+                    return _range_of(segment, segment.offsets, first, upto, bytes_max)
+            # Loading reads from the disk, so it happens without the lock. The segment may be removed
+            # meanwhile, so the next pass looks it up again.
+            self._load_table(segment)
 
-    def _table_of(self, segment: Segment) -> array[int]:
-        """Return the positions of a segment's records. They are read from the segment's index or,
-        if the index is invalid, from the records.
+    def _load_table(self, segment: Segment) -> array[int]:
+        """Put a segment's table into `segment.offsets` unless it is there already, and return the table.
+
+        The table is read from the segment's index. If the index is invalid, the table is made from the
+        records, and the index is written again.
         """
         with self.lock:
             table = segment.offsets
@@ -286,20 +315,18 @@ def _decode(data: bytes, offsets: array[int], first: LogIndex, path: Path) -> li
     return entries
 
 
-def _range_of(
-    segment: Segment, offsets: array[int], first: LogIndex, upto: LogIndex, bytes_max: int
-) -> tuple[array[int], int]:
-    """Return the positions of the requested records that fit into `bytes_max`, and the end of the
-    last such record. At least one record is included.
-    """
-    # `start`, `limit` and `stop` count the segment's records from 0, and the latter two are exclusive.
+def _range_of(segment: Segment, offsets: array[int], first: LogIndex, upto: LogIndex, bytes_max: int) -> _RecordRange:
+    """Return the requested records of a segment that fit into `bytes_max`, but at least one."""
+    # As in a slice, `start` and the two stops count the segment's records from 0, and a stop is exclusive.
     start = first - segment.first_index
-    limit = min(segment.count, upto - segment.first_index + 1)
-    byte_limit = offsets[start] + bytes_max
-    stop = bisect_right(offsets, byte_limit, start + 1, limit)
-    if stop > start + 1 and segment.end_of(stop - 1) > byte_limit:  # the last record begins in time, but ends too late
+    requested_stop = min(segment.count, upto - segment.first_index + 1)
+    end_max = offsets[start] + bytes_max
+    # Take the records that begin within the limit. Only the last of them can end beyond it.
+    stop = bisect_right(offsets, end_max, start + 1, requested_stop)
+    has_several_records = stop > start + 1
+    if has_several_records and segment.end_of(stop - 1) > end_max:
         stop -= 1
-    return offsets[start:stop], segment.end_of(stop - 1)
+    return _RecordRange(segment, offsets[start:stop], segment.end_of(stop - 1))
 
 
 def _first_index(segment: Segment) -> LogIndex:

@@ -9,12 +9,12 @@ Rules:
   to the log wait for each other.
 - A segment is synced before the next segment begins, so only the last segment can end with an
   incomplete write.
-- `marks` durably contains the purge point, the newest segment, and a truncation in progress, which
-  the segments must match. `marks` is written before files are removed. So the next start completes
-  an interrupted removal, and detects files that are missing for other reasons.
+- The marks durably record the last purged entry, the newest segment, and a truncation in progress.
+  They are written before files are removed. So the next start completes an interrupted removal, and
+  detects files that are missing for other reasons.
 - Every full segment has an index beside it (`index`). A start reads the indexes and decodes only
-  the records of the newest segment. The start verifies as many bytes of the other segments as its
-  budget allows, the newest first. An index may be missing or damaged; the records decide.
+  the records of the newest segment. It also verifies the checksums of the full segments, newest first,
+  up to `verified_bytes`. An index that is missing or damaged is rebuilt from the records.
 - After a failed call the content of the disk is unknown, so every later write fails too.
 Source: dissertation 11.7.3; etcd `server/storage/wal`; fsyncgate (2018); formats in
 `format` and `two_slots`.
@@ -64,6 +64,7 @@ from raft_engine.storage.log.format import (
 )
 from raft_engine.storage.log.index import (
     INDEX_SUFFIX,
+    SegmentIndex,
     index_path,
     make_index,
     read_index,
@@ -104,7 +105,7 @@ _P = ParamSpec("_P")
 
 def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[Concatenate[SegmentLog, _P], None]:
     """After the first failed disk call, raise `StorageFailed` in this and every later write."""
-    action = method.__name__.removesuffix("_unsealed")
+    action = method.__name__.removesuffix("_unsealed")  # errors call `sync_unsealed` a "sync"
 
     @wraps(method)
     def guarded(self: SegmentLog, /, *args: _P.args, **kwargs: _P.kwargs) -> None:
@@ -172,10 +173,10 @@ class SegmentLog:
         self._index_writer = IndexWriter(self._files, self._reader, in_background=prepare_ahead)
         self._removal = SegmentRemoval(self._files, in_background=prepare_ahead)
         self._is_unsealed = False
-        """The last durable record has no seal after it yet."""
+        """Whether the last durable record has no seal after it yet."""
         self._last = BEFORE_LOG
         self._lent_tail: Tail | None = None
-        """The end of the log while it is lent out. It then knows the last entry, and `_last` is outdated."""
+        """The end of the log while `lend_tail` has lent it out. Meanwhile its `last` takes the place of `_last`."""
         self._outline = Outline(LogIndex(0))
         with disk_errors("opening the log", self.directory):
             self._open(directory)
@@ -272,8 +273,9 @@ class SegmentLog:
         Call this right after `sync`. The next call must be `append_lent`.
         """
         is_real_disk = type(self._files) is Files  # the tail would bypass a simulated disk
-        has_entry_to_follow = self._outline.runs and self._segments[-1].count
-        # While a retired log may be restored, each append has to call `forbid_restore`, which the tail skips.
+        has_entry_to_follow = self._outline.runs and self._segments[-1].count > 0
+        # A retired log is one that a wipe has put aside. While it may be restored, each append has to
+        # call `forbid_restore`, which the tail does not do.
         if is_real_disk and has_entry_to_follow and not self._hard_state.generations.retired:
             self._lent_tail = Tail(self._segments[-1], self._last, self._prepare_spare(), self._reader.lock)
         return self._lent_tail
@@ -302,22 +304,23 @@ class SegmentLog:
         self._index_writer.wait()
         # The first segment stays, even if it becomes empty.
         kept_count = max(1, bisect_right(self._segments, after, key=lambda segment: segment.first_index))
-        kept = self._segments[kept_count - 1]
-        last = self._id_at(after)
-        if kept is not self._segments[-1]:
-            self._reactivate(kept)
+        new_active = self._segments[kept_count - 1]
+        new_last = self._id_at(after)
+        if new_active is not self._segments[-1]:
+            self._reactivate(new_active)
         # The marks announce the truncation before any entry is removed, so that a start can complete it.
-        self._mark(newest=kept.first_index, truncate_after=after, durable=after)
+        self._mark(newest=new_active.first_index, truncate_after=after, durable=after)
         with self._reader.cutting():
             removed = self._segments[kept_count:]
             del self._segments[kept_count:]
-            old_end = kept.end
-            kept.cut(after + 1 - kept.first_index)
-        self._last = last
+            old_seal_end = new_active.end + new_active.seals.size
+            new_active.cut(after + 1 - new_active.first_index)
+        self._last = new_last
         self._outline.forget_after(after)
-        kept.outline.forget_after(after)
+        new_active.outline.forget_after(after)
         self._remove(removed)
-        self._zero_tail(kept, min(old_end + kept.seals.size, self._files.size(_open_file(kept))))
+        file_size = self._files.size(_open_file(new_active))
+        self._zero_tail(new_active, min(old_seal_end, file_size))
         self._mark(truncate_after=None, durable=after)
 
     @_fail_stop
@@ -341,7 +344,7 @@ class SegmentLog:
         self._reset(upto)
 
     def sign_votes(self, incarnation: str) -> None:
-        """Store this owner with every later hard state."""
+        """Store this incarnation as the owner of every later hard state."""
         self._hard_state.owner = incarnation
 
     @_fail_stop
@@ -384,23 +387,26 @@ class SegmentLog:
         """
         active = self._segments[-1]
         quarter = active.size // _SPARE_WHEN_FILLED
-        due = active.size - quarter if self._spare.is_dropped else quarter
-        if active.end <= due:
-            return due
+        due_offset = (active.size - quarter) if self._spare.is_dropped else quarter
+        if active.end <= due_offset:
+            return due_offset
         if self._prepare_ahead:
             self._spare.prepare()
         return active.size
 
     def _sync(self) -> None:
+        """Make the hard state and the active segment durable, and seal the segment."""
         self._hard_state.sync()
         self._sync_segment()
 
     def _sync_segment(self) -> None:
+        """Make the active segment durable, and seal it."""
         self._make_segment_durable()
         if self._is_unsealed:
             self._write_seal(self._segments[-1])
 
     def _make_segment_durable(self) -> None:
+        """Make the active segment durable, and leave the seal to a later call."""
         active = self._segments[-1] if self._segments else None
         if active is not None and active.durable < active.end:
             self._files.fdatasync(_open_file(active))
@@ -408,23 +414,25 @@ class SegmentLog:
             self._is_unsealed = True
 
     def _write_seal(self, segment: Segment) -> None:
-        """Write a seal after the last record, for a later start. The seal of the next batch takes
-        its place.
+        """Write a seal after the last record, which tells a later start that all records were durable.
 
-        In a full segment the seal lies after the end, so that corruption of the last record is
-        detected there too.
+        The seal of the next batch overwrites it. If the segment becomes full instead, the seal stays,
+        so that corruption of the segment's last record can be detected.
         """
         self._files.pwrite(_open_file(segment), segment.seals.encode(segment.end, segment.end), segment.end)
         self._is_unsealed = False
 
     def _write(self, segment: Segment, records: list[bytes]) -> int:
-        """Write as many records as fit, at least one, and return their number."""
+        """Write a seal and as many records as fit, at least one, and return the number of these records."""
+        # Record `n` lies between `offsets[n]` and `offsets[n + 1]`.
         offsets = list(accumulate(map(len, records), initial=segment.end + segment.seals.size))
         if offsets[-1] > segment.size:
-            records = records[: max(1, bisect_right(offsets, segment.size) - 1)]
+            fitting_count = bisect_right(offsets, segment.size) - 1
+            records = records[: max(1, fitting_count)]
         count = len(records)
+        batch_bytes = offsets[count] - offsets[0]
         checksums = checksums_of(records) if segment.seals.covers_batches else b""
-        seal = segment.seals.encode(segment.end, segment.durable, offsets[count] - offsets[0], checksums)
+        seal = segment.seals.encode(segment.end, segment.durable, batch_bytes, checksums)
         self._files.pwrite(_open_file(segment), b"".join((seal, *records)), segment.end)
         self._is_unsealed = False
         with self._reader.lock:
@@ -432,17 +440,27 @@ class SegmentLog:
         return count
 
     def _segment_with_room(self, record_bytes: int) -> Segment:
-        """Return the active segment if the record fits. Otherwise begin a new segment, which
-        accepts a single record of any size.
+        """Return the active segment if the record fits, and otherwise begin a new segment. An empty
+        segment accepts one record of any size.
         """
-        active = self._segments[-1] if self._segments else None
-        if active is not None:
-            if active.count == 0 or active.end + active.seals.size + record_bytes <= active.size:
-                return active
-            self._sync_segment()
-            # This sync includes the last seal. If that seal were incomplete, a later start would
-            # report corruption.
-            self._files.fdatasync(_open_file(active))
+        if not self._segments:
+            return self._begin_segment(previous=None)
+        active = self._segments[-1]
+        record_end = active.end + active.seals.size + record_bytes
+        if active.count == 0 or record_end <= active.size:
+            return active
+        self._sync_segment()
+        # `_sync_segment` writes the seal after its sync, so the seal needs a second sync. In a full
+        # segment, a later start would report an incomplete seal as corruption.
+        self._files.fdatasync(_open_file(active))
+        return self._begin_segment(previous=active)
+
+    def _begin_segment(self, previous: Segment | None) -> Segment:
+        """Turn the spare file into the active segment, and return that segment.
+
+        Args:
+            previous: The segment that becomes full, if there is one. It must be durable.
+        """
         if self._marks.newest == 0:
             self._before_first_segment()
         salt = self._files.random_bits(32)
@@ -460,8 +478,8 @@ class SegmentLog:
         segment.descriptor = descriptor
         segment.durable = segment.end
         self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
-        if active is not None:
-            self._begin_index(active, header)
+        if previous is not None:
+            self._begin_index(previous, header)
         self._reader.add(segment)
         return segment
 
@@ -488,6 +506,7 @@ class SegmentLog:
         unlink_if_present(self._files, index_path(segment.path))
 
     def _reset(self, upto: LogId) -> None:
+        """Remove all entries, and let the log continue after `upto`."""
         self._hard_state.forbid_restore(upto.index)
         self._sync()
         self._index_writer.wait()
@@ -504,7 +523,7 @@ class SegmentLog:
         self._outline = Outline(upto.index)
 
     def _mark(self, *, durable: int, **changes: object) -> None:
-        """Change the marks, durably. Entries up to `durable` are durable already."""
+        """Change fields of the marks, durably. The caller must have made the entries up to `durable` durable."""
         marks = msgspec.structs.replace(self._marks, durable=LogIndex(durable), **changes)
         self._marks_file.write(msgspec.msgpack.encode(marks))
         self._marks_file.sync()
@@ -512,13 +531,16 @@ class SegmentLog:
         self._reader.purged = marks.purged
 
     def _mark_end(self) -> None:
-        """Also store in the marks how far the log is durable. Otherwise corruption of the last
-        sector would look like an incomplete write.
+        """Store in the marks that the last entry is durable, if it is.
+
+        The last seal says the same, but one damaged sector can destroy both that seal and the last
+        record. Without the marks, that would look like an incomplete write.
         """
-        active = self._segments[-1] if self._segments else None
-        if self.failure is not None or active is None or active.durable < active.end:
+        if self.failure is not None or not self._segments:
             return
-        if self._last.index > self._marks.durable:
+        active = self._segments[-1]
+        is_all_durable = active.durable >= active.end
+        if is_all_durable and self._last.index > self._marks.durable:
             with suppress(OSError):
                 self._mark(durable=self._last.index)
 
@@ -557,6 +579,7 @@ class SegmentLog:
             self._files.close(descriptor)
 
     def _zero_tail(self, segment: Segment, until: int) -> None:
+        """Durably overwrite the bytes from the segment's end to `until` with zeros, and seal the segment."""
         self._files.zero(_open_file(segment), segment.end, until)
         self._files.fdatasync(_open_file(segment))
         segment.durable = segment.end
@@ -617,10 +640,7 @@ class SegmentLog:
     def _load(self, on_disk: dict[LogIndex, Path]) -> None:
         """Check and load the segments that the marks name. `on_disk` has all segment files, by their first index."""
         marks = self._marks
-        firsts = sorted(on_disk)
-        # A crash may have left segments that were purged, or that were truncated and so lie beyond the newest.
-        purged = {first for first, next_first in pairwise(firsts) if next_first <= marks.purged.index + 1}
-        paths = [on_disk[first] for first in firsts if first <= marks.newest and first not in purged]
+        paths = _paths_in_log(on_disk, marks)
         check_segment_names(paths, marks, self.directory)
         self._refuse_noted_damage(paths)
         headers_and_sizes = [read_segment_header(path, self._files) for path in paths]
@@ -628,14 +648,10 @@ class SegmentLog:
         sizes = [size for _, size in headers_and_sizes]
         for path, header in zip(paths, headers, strict=True):
             check_owner(header, path, marks)
-        self._remove_leftovers(on_disk, paths)  # not earlier, because the marks of another log would name other leftovers
+        # This must follow the check of the owners: with the marks of another log, it could remove needed segments.
+        self._remove_leftovers(on_disk, paths)
         self._last = marks.purged
-        # The newest full segments are verified, as many as fit into the budget.
-        remaining_bytes = sum(sizes[:-1])
-        for at, path in enumerate(paths[:-1]):
-            fits_budget = remaining_bytes <= self._verified_bytes
-            self._load_full(path, headers[at], sizes[at], following=headers[at + 1], must_verify=fits_budget)
-            remaining_bytes -= sizes[at]
+        self._load_full_segments(paths, headers, sizes)
         if paths:
             self._load_newest(paths[-1])
         check_purge_mark(marks, self._last, self._outline.runs, self.directory)
@@ -650,6 +666,14 @@ class SegmentLog:
             raise note.error(self.directory)
         self._files.unlink(self.directory / NOTE_NAME)
 
+    def _load_full_segments(self, paths: list[Path], headers: list[SegmentHeader], sizes: list[int]) -> None:
+        """Add every segment but the last, and verify the newest of them as far as `verified_bytes` allows."""
+        remaining_bytes = sum(sizes[:-1])  # the size of the current segment and all later full segments
+        for number, path in enumerate(paths[:-1]):
+            fits_budget = remaining_bytes <= self._verified_bytes
+            self._load_full(path, headers[number], sizes[number], following=headers[number + 1], must_verify=fits_budget)
+            remaining_bytes -= sizes[number]
+
     def _load_full(
         self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader, *, must_verify: bool
     ) -> None:
@@ -661,21 +685,35 @@ class SegmentLog:
         """
         last = self._last if self._segments else None
         check_segment_header(header, path, last)
-        index = read_index(self._files, path, size)
-        is_verified = must_verify
-        if (
-            index is None
-            or not index.describes(header, size, following)
-            or (must_verify and not is_unchanged(self._files, path, index))
-        ):
-            is_verified = True  # `load_segment` checks every record
-            data = self._files.read_whole(path)
-            _, scan = load_segment(data, path, last, self._marks, is_newest=False)
-            index = make_index(header, scan, following.salt, crc32(memoryview(data)[: scan.end]))
-            write_index(self._files, path, index, scan.offsets)
+        index = self._read_matching_index(path, header, size, following)
+        if index is None or (must_verify and not is_unchanged(self._files, path, index)):
+            index = self._rebuild_index(path, header, last, following)
+            is_verified = True
+        else:
+            is_verified = must_verify
         self._segments.append(Segment.full(path, size, index, is_verified=is_verified))
         self._last = index.last
         self._outline.add_scanned(index.runs, index.memberships, index.last.index)
+
+    def _read_matching_index(
+        self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader
+    ) -> SegmentIndex | None:
+        """Return the index of a full segment, or None if it is missing, damaged, or describes another segment."""
+        index = read_index(self._files, path, size)
+        if index is None or not index.describes(header, size, following):
+            return None
+        return index
+
+    def _rebuild_index(
+        self, path: Path, header: SegmentHeader, last: LogId | None, following: SegmentHeader
+    ) -> SegmentIndex:
+        """Verify every record of a full segment, and write and return its index. `last` is as in `load_segment`."""
+        data = self._files.read_whole(path)
+        _, scan = load_segment(data, path, last, self._marks, is_newest=False)
+        content_crc = crc32(memoryview(data)[: scan.end])
+        index = make_index(header, scan, following.salt, content_crc)
+        write_index(self._files, path, index, scan.offsets)
+        return index
 
     def _load_newest(self, path: Path) -> None:
         data = self._files.read_whole(path)
@@ -696,31 +734,53 @@ class SegmentLog:
         kernel even treats those pages as clean, and another sync has no effect. So everything that
         no seal marks as durable is written again.
         """
-        if scan.problem is not None:
-            _logger.warning(
-                "a write to the log was incomplete: dropped %d bytes after entry %d, which were never acknowledged (%s, byte %d: %s)",
-                scan.data_end - scan.end,
-                segment.last_index,
-                segment.path,
-                scan.problem.offset,
-                scan.problem.reason,
-            )
+        _warn_of_incomplete_write(segment, scan)
         descriptor = _open_file(segment)
         if self._marks.truncate_after is not None:  # a crash has interrupted a truncation
             self._files.zero(descriptor, scan.end, segment.size)
         elif scan.data_end > scan.end:
             self._files.zero(descriptor, scan.end, scan.data_end)
-        durable = max(scan.durable, SEGMENT_HEADER_BYTES)
-        if durable < scan.end:
-            self._files.pwrite(descriptor, data[durable : scan.end], durable)
+        durable_end = max(scan.durable, SEGMENT_HEADER_BYTES)
+        if durable_end < scan.end:
+            self._files.pwrite(descriptor, data[durable_end : scan.end], durable_end)
         self._files.fdatasync(descriptor)
         segment.durable = segment.end
         self._write_seal(segment)
-        if self._marks.truncate_after is not None or (scan.problem is not None and segment.seals.covers_batches):
-            # The last batch may have been cut, so that its seal no longer matches it. The next start
-            # would drop the rest of that batch, although its entries are in use from now on. So the
-            # marks record that these entries are durable.
+        if self._marks.truncate_after is not None or _may_have_cut_batch(segment, scan):
+            # In a reused file, a batch that was cut no longer matches its seal. The next start would
+            # drop what remains of that batch, although those entries are in use from now on. So the
+            # marks record that they are durable.
             self._mark(truncate_after=None, durable=segment.last_index)
+
+
+def _paths_in_log(on_disk: dict[LogIndex, Path], marks: Marks) -> list[Path]:
+    """Return the segment files that belong to the log, oldest first.
+
+    A crash may have left other files: segments whose entries are all purged, and segments after the
+    newest, which a truncation or a reset was about to remove.
+    """
+    first_indexes = sorted(on_disk)
+    # A segment ends just before the next one begins.
+    purged = {first for first, next_first in pairwise(first_indexes) if next_first - 1 <= marks.purged.index}
+    return [on_disk[first] for first in first_indexes if first <= marks.newest and first not in purged]
+
+
+def _warn_of_incomplete_write(segment: Segment, scan: Scan) -> None:
+    if scan.problem is None:
+        return
+    _logger.warning(
+        "a write to the log was incomplete: dropped %d bytes after entry %d, which were never acknowledged (%s, byte %d: %s)",
+        scan.data_end - scan.end,
+        segment.last_index,
+        segment.path,
+        scan.problem.offset,
+        scan.problem.reason,
+    )
+
+
+def _may_have_cut_batch(segment: Segment, scan: Scan) -> bool:
+    """Return whether dropping an incomplete write may have left a part of a batch whose seal covers all of it."""
+    return scan.problem is not None and segment.seals.covers_batches
 
 
 def _open_file(segment: Segment) -> int:
