@@ -27,7 +27,8 @@ _STATES = {
 def metrics(state: RaftState, now: Millis) -> RaftMetrics:
     """Return a consistent snapshot of the metrics as of `now`."""
     leader = state.leader
-    damaged = state.why_out_of_service()
+    service_refusal = state.why_out_of_service()
+    is_in_service = service_refusal is None
     waiting_ms = {} if leader is None else leader.waits.waiting_ms(positions(state, leader), now)
     return RaftMetrics(
         me=state.me,
@@ -49,10 +50,10 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
         last_quorum_acked_ms_ago=_quorum_age(leader, now),
         replication=None if leader is None else _replication(state, leader, now),
         waiting_ms=waiting_ms,
-        stalled_members=stalled_members(waiting_ms, state.config.stall_timeout_ms, state.me.node_id, serves=damaged is None),
+        stalled_members=stalled_members(waiting_ms, state.config.stall_timeout_ms, state.me.node_id, serves=is_in_service),
         alarms=tuple(_alarms(state, now)),
         runtime_flags=state.flags,
-        out_of_service="" if damaged is None else damaged.detail,
+        out_of_service="" if service_refusal is None else service_refusal.detail,
         held_up_by=state.stall if state.stall_holds_up_entries() else "",
     )
 
@@ -66,6 +67,7 @@ def positions(state: RaftState, leader: LeaderState) -> dict[int, int]:
 
 
 def _quorum_age(leader: LeaderState | None, now: Millis) -> Millis | None:
+    """Return the age of the newest round that a quorum has answered, or None if there is no such round."""
     if leader is None:
         return None
     age = now - quorum_acked_at(leader, now)
@@ -79,18 +81,19 @@ def _replication(state: RaftState, leader: LeaderState, now: Millis) -> dict[Nod
 
 
 def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMetrics:
-    shows_mode = progress.connected or progress.mode is Mode.REVERTED
-    armed: Millis | None = None
+    # A fenced target is reported as reverted even while it is disconnected.
+    is_unreachable = not progress.connected and progress.mode is not Mode.REVERTED
+    permission_left_ms: Millis | None = None
     if progress.is_armed(now) and progress.armed_until is not None:
-        armed = progress.armed_until - now
+        permission_left_ms = progress.armed_until - now
     round_trip_ms = median(progress.round_trips_ms) if progress.connected else None
     return ReplicationMetrics(
         peer=progress.peer,
         matching=state.log.get(progress.matching) or BEFORE_LOG,
         lag=state.log.last.index - progress.matching,
-        state=_STATES[progress.mode] if shows_mode else ReplicationState.UNREACHABLE,
+        state=ReplicationState.UNREACHABLE if is_unreachable else _STATES[progress.mode],
         last_ack_ms_ago=None if progress.heard_at is None else now - progress.heard_at,
-        revert_armed_ms=armed,
+        revert_armed_ms=permission_left_ms,
         snapshot_sent_bytes=progress.snapshot_offset if progress.snapshot is not None else 0,
         snapshot_size_bytes=progress.snapshot.size_bytes if progress.snapshot is not None else 0,
         round_trip_ms=round_trip_ms,
@@ -106,17 +109,10 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
     if state.stall:
         hint = "check the disk and the kernel log of this machine; the node returns by itself when the disk answers"
         alarms.append(Alarm("disk_stalled", state.stall, hint, state.me.node_id))
-    if state.is_removed or _has_removed_itself(state):
-        source = "according to the other voters" if state.is_removed else "while it led"
-        detail = f"node {state.me.node_id} was removed from the cluster, {source}"
-        alarms.append(
-            Alarm(
-                "removed",
-                detail,
-                Hint("stop the node", run("to bring it back", "raftctl member add HOST")),
-                state.me.node_id,
-            )
-        )
+    if state.is_removed:
+        alarms.append(_removal_alarm(state.me.node_id, "according to the other voters"))
+    elif _has_removed_itself(state):
+        alarms.append(_removal_alarm(state.me.node_id, "while it led"))
     leader = state.leader
     if leader is None:
         return alarms
@@ -127,23 +123,35 @@ def _alarms(state: RaftState, now: Millis) -> list[Alarm]:
     return alarms
 
 
-def _has_removed_itself(state: RaftState) -> bool:
-    """Return whether this node, as the leader, committed its own removal.
+def _removal_alarm(me: NodeId, circumstance: str) -> Alarm:
+    detail = f"node {me} was removed from the cluster, {circumstance}"
+    hint = Hint("stop the node", run("to bring it back", "raftctl member add HOST"))
+    return Alarm("removed", detail, hint, me)
 
-    Such a node never campaigns, so no voter reports the removal to it. A later node with the same
-    id may replay that entry too, but that node has a leader.
+
+def _has_removed_itself(state: RaftState) -> bool:
+    """Return whether this node, as the leader, committed its own removal, and has stepped down.
+
+    Other nodes learn of their removal from the answers to their campaigns (`RaftState.is_removed`).
+    This node never campaigns again, so it must find the removal in its own log.
     """
     me = state.me.node_id
-    stored = state.effective
-    has_committed_own_entry = stored.log_id.node_id == me and stored.log_id.index <= state.committed
-    if not has_committed_own_entry or stored.membership.names(me):
+    membership_entry = state.effective.log_id
+    is_own_entry = membership_entry.node_id == me
+    is_committed = membership_entry.index <= state.committed
+    if not is_own_entry or not is_committed or state.membership.names(me):
         return False
-    return state.leader is None and state.known_leader in {None, me}
+    if state.leader is not None:
+        return False
+    # A later node with the same id sees the same entry while it replays the log, but it follows another leader.
+    return state.known_leader in {None, me}
 
 
 def _reverted(state: RaftState, progress: Progress) -> Alarm:
-    """Return the alarm of a node that lost data. A voter must rejoin as a new incarnation, which is
-    safe whatever else was lost; a learner has no vote to lose.
+    """Return the alarm of a node that lost data, with the command that admits it again.
+
+    A voter may have forgotten its vote too, so it must rejoin as a new incarnation. A learner has no
+    vote to forget, and needs only the permission to revert.
     """
     node_id = progress.peer.node_id
     is_voter = state.membership.is_voter(progress.peer)

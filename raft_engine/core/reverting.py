@@ -1,5 +1,9 @@
 """The permission for one node to return with less than it acknowledged.
 
+To *revert* is to lose acknowledged entries. A target is *armed* while it has the permission to do so.
+It is *fenced* (in the mode `REVERTED`) if it has reverted without the permission, and then counts for
+no quorum.
+
 Rules:
 1. Only the leader gives the permission, and keeps it in memory. The permission ends when it is
    used, when it expires, or when the leader changes. The permission covers only the entries that
@@ -7,13 +11,12 @@ Rules:
    give the permission after the node has stopped.
 2. The permission discards the acknowledgements of the node so far and begins a new session. The
    commit index stays.
-3. The permission may be given before or after the loss is detected: a fenced node is re-admitted at
-   once.
-4. Only a quorum of the other voters can admit an emptied node. If there is none, the permission is
-   given with a warning: it still serves a node that has kept its vote.
+3. The permission may be given before or after the loss is detected. A fenced node is re-admitted at
+   once, unless it has to return as a new incarnation.
+4. Only a quorum of the other voters can admit a node whose directory was emptied. If there is no such
+   quorum, the caller is warned not to empty the node. The permission is given all the same, because a
+   node that has lost entries but kept its vote can still use it.
 
-A target is *armed* while it has the permission. It is *fenced* (in the mode `REVERTED`) if it has lost
-acknowledged entries without the permission, and then counts for no quorum.
 Source: openraft `raft/trigger.rs` (`allow_next_revert`), `progress/entry/update.rs`.
 """
 
@@ -51,8 +54,7 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         return
     outcomes = [_set(state, leader, progress, event, now, out) for progress in targets]
     outcome = outcomes[-1]
-    may_lose_voter = any(progress.is_armed(now) and state.membership.is_voter(progress.peer) for progress in targets)
-    if may_lose_voter and not has_quorum(state.membership.configs, _staying(state, leader, now)):
+    if _may_lose_quorum(state, leader, targets, now):
         warning = (
             f"do not empty node {event.to}: the voters that answer and keep their data are no quorum without it, "
             "so the cluster could neither write nor admit it again; first add a voter, or bring the others back"
@@ -61,13 +63,19 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
     out.respond(event.ticket, outcome)
 
 
+def _may_lose_quorum(state: RaftState, leader: LeaderState, targets: list[Progress], now: Millis) -> bool:
+    """Return whether one of `targets` is an armed voter, and the remaining voters are no quorum (rule 4)."""
+    has_armed_voter = any(progress.is_armed(now) and state.membership.is_voter(progress.peer) for progress in targets)
+    return has_armed_voter and not has_quorum(state.membership.configs, _staying(state, leader, now))
+
+
 def _staying(state: RaftState, leader: LeaderState, now: Millis) -> set[PeerId]:
     """Return the members that answer, count for a quorum, and have no permission to lose their data."""
-    since = now - state.config.election_timeout_max_ms
     staying = {state.me}
     for progress in leader.progress.values():
-        answers = progress.connected and max(progress.acked_at, leader.elected_at) > since
-        if answers and progress.counts and not progress.is_armed(now):
+        silent_since = max(progress.acked_at, leader.elected_at)  # a new leader has had no time to hear from it
+        is_answering = progress.connected and silent_since > now - state.config.election_timeout_max_ms
+        if is_answering and progress.counts and not progress.is_armed(now):
             staying.add(progress.peer)
     return staying
 
@@ -80,7 +88,7 @@ def _set(
     now: Millis,
     out: Outbox,
 ) -> TriggerOutcome:
-    """Give or withdraw the permission of one target. A target that has already reverted uses it at once."""
+    """Give or withdraw the permission of one target."""
     node_id = progress.peer.node_id
     was_armed = progress.is_armed(now)
     if not event.allow:
@@ -89,30 +97,38 @@ def _set(
         return TriggerOutcome(
             changed=was_armed, observed=True, detail=detail, effective={"to": node_id, "allow": False, "term": state.term}
         )
+
     progress.armed_until = now + event.ttl_ms if event.ttl_ms > 0 else float("inf")
     progress.armed_upto = progress.promised
     effective: dict[str, object] = {"to": node_id, "allow": True, "term": state.term, "ttl_ms": event.ttl_ms or None}
     out.report("revert_armed", f"node {node_id} may revert once", node_id)
-    if progress.mode is Mode.REVERTED and not progress.replaced_by and not progress.rolled_back:
-        # The fenced target is still the same incarnation, so it is re-admitted at once (rule 3). Send the log
-        # again from its beginning. If that is purged, probe backwards from its end.
+
+    if progress.mode is not Mode.REVERTED:
+        _discard_acknowledgements(state, leader, progress, now, out)
+        detail = f"node {node_id} may revert once"
+        return TriggerOutcome(changed=not was_armed, observed=True, detail=detail, effective=effective)
+
+    if _can_stay_same_incarnation(progress):
+        # The fenced target uses the permission at once (rule 3). Send the log again from its beginning.
+        # If that is purged, probe backwards from its end.
         progress.forget(state.next_session())
         progress.next = 1 if not state.log.purged.index else state.log.last.index + 1
         out.report("revert_allowed", f"node {node_id} is re-admitted", node_id)
         restart(state, leader, progress, now, out)
-        return TriggerOutcome(
-            changed=True,
-            observed=True,
-            detail=f"node {node_id} had reverted; it is re-admitted",
-            effective=effective | {"used": True},
-        )
-    if progress.mode is Mode.REVERTED:
-        what = "returned blank" if progress.replaced_by else "runs on an older copy of its data directory; empty it first"
-        detail = f"node {node_id} {what}; it is re-admitted as a new incarnation"
-        return TriggerOutcome(changed=not was_armed, observed=True, detail=detail, effective=effective)
-    # The target may lose its entries at any time now, so they no longer count (rule 2).
+        detail = f"node {node_id} had reverted; it is re-admitted"
+        return TriggerOutcome(changed=True, observed=True, detail=detail, effective=effective | {"used": True})
+
+    finding = "returned blank" if progress.replaced_by else "runs on an older copy of its data directory; empty it first"
+    detail = f"node {node_id} {finding}; it is re-admitted as a new incarnation"
+    return TriggerOutcome(changed=not was_armed, observed=True, detail=detail, effective=effective)
+
+
+def _discard_acknowledgements(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
+    """Stop counting the entries of an armed target, which may lose them at any time (rule 2)."""
     progress.matching = 0
     restart(state, leader, progress, now, out)
-    return TriggerOutcome(
-        changed=not was_armed, observed=True, detail=f"node {node_id} may revert once", effective=effective
-    )
+
+
+def _can_stay_same_incarnation(progress: Progress) -> bool:
+    """Return whether a fenced target still has its own data directory, and not an empty one or an older copy."""
+    return not progress.replaced_by and not progress.rolled_back

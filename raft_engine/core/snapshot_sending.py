@@ -7,8 +7,9 @@ Source: Raft paper 7; openraft `replication/snapshot_transmitter.rs`.
 from __future__ import annotations
 
 from raft_engine.core.events import SnapshotOpened, SnapshotSendFailed
+from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
-from raft_engine.core.progress import Mode
+from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.replication import advance_commit, current_target, note_contact, send, send_chunk, ship_snapshot
 from raft_engine.core.state import RaftState
 from raft_engine.core.voting import adopt_higher_term
@@ -30,20 +31,33 @@ def on_chunk_response(state: RaftState, sender: PeerId, response: SnapshotChunkR
         return
     if not response.installed:
         if response.next_offset == progress.snapshot_offset:
-            # That chunk is in flight. Answering every duplicate answer would double the chunks each
-            # time (RFC 1123, 4.2.3.1).
+            # This answer is a duplicate, and the chunk that it asks for is in flight. If each duplicate
+            # caused another chunk, that chunk would be answered too, and so on (RFC 1123, 4.2.3.1).
             return
-        if progress.has_repeated_byte and response.next_offset == progress.snapshot_offset + 1:
-            # After a timeout, the leader sends the first byte of the unanswered chunk again (`retransmission`).
-            # The target has gained only that byte, so the chunks in flight are lost.
-            progress.session = state.next_session()
-        progress.snapshot_offset = response.next_offset
+        _continue_at(state, progress, response.next_offset)
         send_chunk(state, leader, progress, now, out)
         return
     out.report("snapshot_transfer_finished", f"{response.last_log_id}", sender.node_id)
-    upto = progress.snapshot.last_log_id.index
-    progress.probe(state.next_session(), upto + 1)
-    if progress.accept(upto):
+    _resume_replication(state, leader, progress, progress.snapshot.last_log_id.index, now, out)
+
+
+def _continue_at(state: RaftState, progress: Progress, offset: int) -> None:
+    """Record the offset that the target asks for, and begin a new session if the offset shows that chunks are lost.
+
+    After a timeout, the leader sends only the first byte of the unanswered chunk again (`retransmission`).
+    If the target has gained exactly that byte, the chunk itself has never arrived.
+    """
+    if progress.has_repeated_byte and offset == progress.snapshot_offset + 1:
+        progress.session = state.next_session()
+    progress.snapshot_offset = offset
+
+
+def _resume_replication(
+    state: RaftState, leader: LeaderState, progress: Progress, installed_upto: int, now: Millis, out: Outbox
+) -> None:
+    """Count the entries that the installed snapshot covers, and send the entries after them."""
+    progress.probe(state.next_session(), installed_upto + 1)
+    if progress.accept(installed_upto):
         advance_commit(state, leader, out)
     send(state, leader, progress, now, out)
 
@@ -56,11 +70,12 @@ def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox)
     state is older than that point.
     """
     leader = state.leader
-    progress = leader.progress.get(event.target) if leader is not None else None
-    point = progress.snapshot if progress is not None else None
-    if leader is None or progress is None or point is None:
+    if leader is None:
         return
-    if point.is_point and point.last_log_id <= event.meta.last_log_id:
+    progress = leader.progress.get(event.target)
+    if progress is None or progress.snapshot is None:
+        return
+    if progress.snapshot.is_point and progress.snapshot.last_log_id <= event.meta.last_log_id:
         progress.ship(state.next_session(), event.meta)
         send_chunk(state, leader, progress, now, out)
 

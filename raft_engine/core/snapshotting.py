@@ -18,12 +18,13 @@ Rules:
 6. A point takes almost no time, but the purge after it makes a lagging follower need the whole
    state. So the pause after a point depends on the size of the state, and a large state keeps a
    long log.
-7. With fewer than three voters no node can be rejoined, so each node needs a full snapshot as the
-   second copy of its state. If the removal of a voter has made the cluster that small, the node
-   replaces its point at once. A restored cluster, however, starts small and usually grows, which makes
-   the full snapshot needless. So a restored node waits a moment for a learner, and if there is one,
-   it waits for the whole pause of rule 4.
-8. A damaged node of such a cluster builds no snapshot, which would replace the good copy.
+7. A cluster with fewer than three voters is *small*. It cannot rebuild a voter from the others (a
+   rejoin), so each node needs a full snapshot as the second copy of its state:
+   - If the removal of a voter has made the cluster small, the node replaces its point at once.
+   - A restored cluster starts small and usually grows, which makes the full snapshot needless. So a
+     restored node waits `GROWTH_WAIT_MS` for a learner. If there is one, the node waits for the whole
+     pause of rule 4.
+8. A damaged node of a small cluster builds no snapshot, which would replace the good copy.
 Source: dissertation 5.1; openraft `engine/handler/snapshot_handler/`, `core/raft_core.rs`
 (`trigger_snapshot_by_policy`).
 """
@@ -70,17 +71,20 @@ def on_snapshot_requested(state: RaftState, event: SnapshotRequested, now: Milli
 
 
 def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Build when the log has grown enough since the last snapshot or attempt, and the pause is
-    over.
-    """
+    """Build a snapshot if the log has grown enough since the last snapshot or attempt (rules 4 and 5)."""
     config = state.config
     applied = state.applied.index
-    if not config.snapshot_logs_since_last or applied <= state.snapshot.last_log_id.index:
+    is_policy_on = config.snapshot_logs_since_last != 0
+    if not is_policy_on or applied <= state.snapshot.last_log_id.index:
         return
     bytes_max = max(config.snapshot_log_bytes_since_last, state.snapshot.size_bytes)
-    grown_bytes = state.log.sizes.total - state.snapshot_tried_total
-    is_due = applied >= state.snapshot_tried + config.snapshot_logs_since_last or grown_bytes >= bytes_max
-    if (is_due and now >= state.snapshot_pause_until) or grown_bytes >= 2 * bytes_max:
+    new_bytes = state.log.sizes.total - state.snapshot_tried_total
+    new_entries = applied - state.snapshot_tried
+    if now < state.snapshot_pause_until:
+        is_due = new_bytes >= 2 * bytes_max
+    else:
+        is_due = new_bytes >= bytes_max or new_entries >= config.snapshot_logs_since_last
+    if is_due:
         _build(state, now, out)
 
 
@@ -92,15 +96,23 @@ def on_start(state: RaftState, now: Millis) -> None:
 
 def for_small_cluster(state: RaftState, now: Millis, out: Outbox) -> None:
     """Replace a point by a full snapshot if there are too few voters for a rejoin (rule 7)."""
-    if state.membership.allows_rejoin or state.applied.index < state.effective.log_id.index:
+    has_applied_membership = state.applied.index >= state.effective.log_id.index
+    if state.membership.allows_rejoin or not has_applied_membership or _waits_for_pause(state, now):
         return
-    if now < state.snapshot_pause_until:
-        last_build_failed = state.snapshot_tried > state.snapshot.last_log_id.index
-        if last_build_failed or _may_grow(state, now):
-            return
     is_policy_on = state.config.snapshot_logs_since_last > 0
     if is_policy_on and state.applied.index > state.snapshot_tried:
         _build(state, now, out)
+
+
+def _waits_for_pause(state: RaftState, now: Millis) -> bool:
+    """Return whether the pause of rule 4 holds back the full snapshot of a small cluster.
+
+    It does so only after a failed build, or while the cluster may grow.
+    """
+    if now >= state.snapshot_pause_until:
+        return False
+    last_build_failed = state.snapshot_tried > state.snapshot.last_log_id.index
+    return last_build_failed or _may_grow(state, now)
 
 
 def _may_grow(state: RaftState, now: Millis) -> bool:
@@ -112,6 +124,7 @@ def _may_grow(state: RaftState, now: Millis) -> bool:
 
 
 def _pause(state: RaftState, meta: SnapshotMeta | None, took_ms: Millis, now: Millis) -> None:
+    """Pause the policy after a build that took `took_ms` (rules 4 and 6). `meta` is None if the build gave no snapshot."""
     if meta is not None and meta.is_point:
         took_ms = max(took_ms, meta.size_bytes / POINT_BYTES_PER_MS)
     state.snapshot_pause_until = now + PAUSE_PER_BUILD * took_ms
@@ -123,12 +136,14 @@ def _keeps_its_snapshot(state: RaftState) -> bool:
 
 
 def _build(state: RaftState, now: Millis, out: Outbox) -> None:
-    if not state.building_snapshot and state.installing is None and not _keeps_its_snapshot(state):
-        state.building_snapshot = True
-        state.snapshot_begun_at = now
-        state.snapshot_tried = state.applied.index
-        state.snapshot_tried_total = state.log.sizes.total_at(state.applied.index)
-        out.push(BuildSnapshot())
+    """Begin a build, unless another build or an installation is running, or rule 8 forbids it."""
+    if state.building_snapshot or state.installing is not None or _keeps_its_snapshot(state):
+        return
+    state.building_snapshot = True
+    state.snapshot_begun_at = now
+    state.snapshot_tried = state.applied.index
+    state.snapshot_tried_total = state.log.sizes.total_at(state.applied.index)
+    out.push(BuildSnapshot())
 
 
 def on_snapshot_built(state: RaftState, event: SnapshotBuilt, now: Millis, out: Outbox) -> None:
@@ -165,13 +180,16 @@ def resume(state: RaftState, now: Millis, out: Outbox) -> None:
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     """Tell the callers whose wait is over that the build continues."""
-    for waiter in [waiter for waiter in state.snapshot_waiters if now >= waiter.deadline]:
+    overdue = [waiter for waiter in state.snapshot_waiters if now >= waiter.deadline]
+    for waiter in overdue:
         state.snapshot_waiters.remove(waiter)
+        detail = f"a snapshot up to {waiter.need} is in progress"
         effective: dict[str, object] = {"upto": waiter.need}
-        out.respond(waiter.ticket, TriggerOutcome(True, False, f"a snapshot up to {waiter.need} is in progress", effective))
+        out.respond(waiter.ticket, TriggerOutcome(changed=True, observed=False, detail=detail, effective=effective))
 
 
 def _outcome(state: RaftState, *, changed: bool) -> TriggerOutcome:
-    last = state.snapshot.last_log_id
-    detail = f"snapshot up to {last.index}" if changed else f"the snapshot up to {last.index} covers everything applied"
-    return TriggerOutcome(changed, True, detail, {"upto": last.index, "size_bytes": state.snapshot.size_bytes})
+    upto = state.snapshot.last_log_id.index
+    detail = f"snapshot up to {upto}" if changed else f"the snapshot up to {upto} covers everything applied"
+    effective: dict[str, object] = {"upto": upto, "size_bytes": state.snapshot.size_bytes}
+    return TriggerOutcome(changed=changed, observed=True, detail=detail, effective=effective)

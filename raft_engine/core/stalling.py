@@ -1,24 +1,30 @@
 """Detects that a node's disk does not answer, and moves leadership away from that node.
 
+In these rules, a *timeout* is `stall_timeout_ms`. The *probe* is a blank entry that a leader appends to
+find out whether the disks of the other voters work.
+
 Rules:
-1. A node is stalled once its log has completed no write for `stall_timeout_ms`, or the runtime
-   reports such a wait for another file. Time in which the process did not run is not counted.
+1. A node is stalled once its log has completed no write for a timeout, or the runtime reports such
+   a wait for another file. Time in which the process did not run is not counted.
 2. The stall ends after one timeout in which no wait took half as long. So a disk that answers only
    every few seconds stays stalled.
 3. A stalled node still serves what it can, because all disks may be slow together. It does not
    campaign while its log hangs, because it could not store its own vote. It is unready only while
    the stall holds up its entries (`RaftState.stall_holds_up_entries`).
-4. A stalled leader appends a blank entry, the probe. It hands over only if the successor and a quorum
-   store the probe within half a timeout. That proves that an election can succeed and will help,
-   also with voters of earlier releases, which report no stall. A voter that first needs older entries or
-   a snapshot from the leader's disk cannot get the probe. It counts if it answers and reports no stall.
-5. For a while after a stall, a voter ranks like a drained one. A voter that is not fully fit takes
-   over only from a leader that cannot apply the probe. So leadership does not circle among slow disks.
+4. A stalled leader hands over only if the successor and a quorum store a probe within half a timeout.
+   That proves that an election can succeed and will help. The probe also works with voters of
+   earlier releases, which never report a stall.
+   A voter that first needs older entries or a snapshot from the leader's disk cannot get the probe.
+   It counts for that quorum if it answers and reports no stall.
+5. For 20 timeouts after a stall, a voter ranks as a successor like one whose elections are switched off
+   (`Fitness.DRAINED`). A voter that is not fully fit takes over only from a leader that cannot apply
+   the probe. So leadership does not circle among slow disks.
 6. A leader whose log suddenly hangs does not wait for the stall. It probes after a fifth of the timeout,
-   but not before an election timeout, and hands over to a fit voter if the others commit the probe within
-   an election timeout. A log that has recently been that slow is merely busy, and rule 4 applies to it.
+   but not before an election timeout. If the others commit the probe within an election timeout, it
+   hands over to a fit voter. A log that has been that slow within the last 20 timeouts is merely busy,
+   and rule 4 applies to it.
 
-"A while" in rule 5 and "recently" in rule 6 both mean 20 timeouts. Waits are measured as follows:
+Waits are measured as follows:
 
 - The core checks at each tick whether a write of the log has completed. This costs a write nothing, and
   covers every kind of log.
@@ -61,20 +67,23 @@ def ran_ms(state: RaftState, now: Millis) -> Millis:
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Measure the waits for the state machine and the log, and end a stall that is over."""
     _measure_apply_wait(state, now)
-    if state.flushed_io == state.last_io or state.flushed_io != state.flushed_io_at_tick:
-        _end_log_wait(state, now)  # no write is pending, or one has completed since the last tick
+    is_write_pending = state.flushed_io != state.last_io
+    has_completed_write = state.flushed_io != state.flushed_io_at_tick
+    if is_write_pending and not has_completed_write:
+        _continue_log_wait(state, now, out)
     else:
-        state.log_waited_ms += ran_ms(state, now)
-        on_waited(state, "the log", state.log_waited_ms, now, out)
-        if _hangs_suddenly(state, now):
-            _stand_back_early(state, now, out)
-    if state.stalled_at is None:
-        return
-    timeouts = (now - state.stalled_at) / state.config.stall_timeout_ms
-    if state.stall and timeouts >= 1:
+        _end_log_wait(state, now)
+    if state.stalled_at is not None:
+        _recover_from_stall(state, now - state.stalled_at, out)
+
+
+def _recover_from_stall(state: RaftState, quiet_ms: Millis, out: Outbox) -> None:
+    """End the stall (rule 2), and later forget it (rule 5). The disk was last seen stalled `quiet_ms` ago."""
+    quiet_timeouts = quiet_ms / state.config.stall_timeout_ms
+    if state.stall and quiet_timeouts >= 1:
         state.stall = ""
         out.report("stall_ended", "the disk answers again", state.me.node_id)
-    if timeouts >= REMEMBERED_TIMEOUTS:
+    if quiet_timeouts >= REMEMBERED_TIMEOUTS:
         state.stalled_at = None
     state.update_fitness()
 
@@ -85,6 +94,18 @@ def _measure_apply_wait(state: RaftState, now: Millis) -> None:
         state.apply_waited_ms = 0.0
     else:
         state.apply_waited_ms += ran_ms(state, now)
+
+
+def _continue_log_wait(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Add this tick to the wait for the log, and act if the wait has become too long (rules 1 and 6)."""
+    state.log_waited_ms += ran_ms(state, now)
+    on_waited(state, "the log", state.log_waited_ms, now, out)
+    if not _hangs_suddenly(state, now):
+        return
+    if state.leader is not None:
+        _hand_over_early(state, state.leader, now, out)
+    elif state.known_leader is not None:
+        _release_writers(state, f"the disk of node {state.me.node_id} does not answer", out)
 
 
 def _end_log_wait(state: RaftState, now: Millis) -> None:
@@ -105,35 +126,44 @@ def _has_waited_long(state: RaftState) -> bool:
 
 def _hangs_suddenly(state: RaftState, now: Millis) -> bool:
     """Return whether a log that used to be quick keeps entries waiting that a quorum has stored."""
-    if state.stall or state.committed <= state.flushed or not _has_waited_long(state):
+    if state.stall:
+        return False  # rule 4 applies
+    quorum_is_ahead = state.committed > state.flushed
+    if not quorum_is_ahead or not _has_waited_long(state):
         return False
-    return now >= state.log_was_slow_at + REMEMBERED_TIMEOUTS * state.config.stall_timeout_ms
+    was_slow_recently = now < state.log_was_slow_at + REMEMBERED_TIMEOUTS * state.config.stall_timeout_ms
+    return not was_slow_recently
 
 
-def _stand_back_early(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Take the next step of rule 6. A leader probes, and then hands over.
+def _release_writers(state: RaftState, why: str, out: Outbox) -> None:
+    """Tell the writers that still wait for the disk of this former leader that their outcome is unknown."""
+    answer_truncated_writes(state, 0, f"{why}; the write may still take effect", out)
 
-    A former leader may still have writers that wait for its disk. Once it knows the new leader, it tells them
-    that the outcome is unknown.
-    """
-    leader = state.leader
-    if leader is None:
-        if state.known_leader is not None:
-            why = f"the disk of node {state.me.node_id} does not answer; the write may still take effect"
-            answer_truncated_writes(state, 0, why, out)
-        return
-    best = best_successor(state, leader, now)
-    if leader.transfer is not None or best is None or best.fitness != Fitness.FIT or not is_ready(state, best, now):
+
+def _ready_successor(state: RaftState, leader: LeaderState, now: Millis) -> Progress | None:
+    """Return the best successor, or None if it is not ready, if there is none, or if a transfer is running."""
+    successor = best_successor(state, leader, now)
+    if leader.transfer is not None or successor is None:
+        return None
+    return successor if is_ready(state, successor, now) else None
+
+
+def _hand_over_early(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
+    """Take the next step of rule 6. Probe once in each wait, and hand over if the others commit the probe in time."""
+    successor = _ready_successor(state, leader, now)
+    if successor is None or successor.fitness != Fitness.FIT:
         return
     probe_age_ms = now - leader.probed_at
-    if probe_age_ms > state.log_waited_ms:  # the last probe is older than this wait, and each wait gets one probe
+    has_probed_in_this_wait = probe_age_ms <= state.log_waited_ms
+    if not has_probed_in_this_wait:
         _probe(state, leader, now, out)
         return
     is_in_time = probe_age_ms <= state.config.election_timeout_max_ms
-    if is_in_time and best.matching >= leader.probe_index and state.committed >= leader.probe_index:
+    others_have_probe = successor.matching >= leader.probe_index and state.committed >= leader.probe_index
+    if is_in_time and others_have_probe:
         detail = f"the log has not answered for {state.log_waited_ms:.0f} ms, while the disks of other voters work"
         out.report("log_hangs", detail, state.me.node_id, warning=True)
-        begin_transfer(state, leader, best, now, out, is_named=False)
+        begin_transfer(state, leader, successor, now, out, is_named=False)
 
 
 def _probe(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
@@ -156,19 +186,19 @@ def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: 
     if state.leader is not None:
         _hand_over(state, state.leader, now, out)
     elif state.known_leader is not None:
-        answer_truncated_writes(state, 0, f"{state.stall}; the write may still take effect", out)
+        _release_writers(state, state.stall, out)
 
 
 def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
     """Take the next step of rule 4. Hand over if a recent probe justifies that, or probe again after half a timeout."""
-    best = best_successor(state, leader, now)
-    if leader.transfer is not None or best is None or best.fitness >= Fitness.HALTED or not is_ready(state, best, now):
+    successor = _ready_successor(state, leader, now)
+    if successor is None or successor.fitness >= Fitness.HALTED:
         return
     probe_age_in_timeouts = (now - leader.probed_at) / state.config.stall_timeout_ms
     if probe_age_in_timeouts > 0.5:
         _probe(state, leader, now, out)
         return
-    if best.matching < leader.probe_index or not _can_elect(state, leader, now):
+    if successor.matching < leader.probe_index or not _can_elect(state, leader, now):
         return
     # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
     is_log_stalled = state.log_waited_ms >= state.config.stall_timeout_ms
@@ -176,23 +206,25 @@ def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) 
     if not is_log_stalled and not voters_had_time:
         return
     has_applied_probe = state.applied.index >= leader.probe_index
-    if best.fitness == Fitness.FIT or not has_applied_probe:  # rule 5
-        begin_transfer(state, leader, best, now, out, is_named=False)
+    if successor.fitness == Fitness.FIT or not has_applied_probe:  # rule 5
+        begin_transfer(state, leader, successor, now, out, is_named=False)
 
 
 def _can_elect(state: RaftState, leader: LeaderState, now: Millis) -> bool:
     """Return whether a quorum can be expected to store its votes (rule 4)."""
-    able = {
+    able_to_vote = {
         peer
         for peer, progress in leader.progress.items()
         if progress.matching >= leader.probe_index or _waits_for_this_disk(state, progress, now)
     }
-    return state.committed >= leader.probe_index or has_quorum(state.membership.configs, able)
+    return state.committed >= leader.probe_index or has_quorum(state.membership.configs, able_to_vote)
 
 
 def _waits_for_this_disk(state: RaftState, progress: Progress, now: Millis) -> bool:
     """Return whether a target seems healthy, but lacks entries that this node may no longer have in memory."""
-    answers = progress.counts and progress.acked_at > now - state.config.election_timeout_max_ms
-    on_disk = max(state.flushed, state.purge_upto.index)
-    is_behind = progress.received.term < state.term or progress.received.index < on_disk
-    return answers and is_behind and progress.fitness != Fitness.STALLED
+    is_answering = progress.counts and progress.acked_at > now - state.config.election_timeout_max_ms
+    if not is_answering or progress.fitness == Fitness.STALLED:
+        return False
+    # Entries up to here are durable or purged, so sending them may take a read from this node's disk.
+    on_disk_upto = max(state.flushed, state.purge_upto.index)
+    return progress.received.term < state.term or progress.received.index < on_disk_upto

@@ -37,8 +37,8 @@ class Restored(msgspec.Struct, frozen=True):
     """The stored state at start. `applied` is the last entry in the state machine, from a snapshot
     or by its own storage.
 
-    `memberships` are the memberships in the live log, in order. Each of `runs` is (first index,
-    term, node id).
+    `memberships` are the memberships in the live log, in order. A run is a series of entries from the
+    same leader, and each of `runs` is (first index, term, node id).
     """
 
     hard_state: HardState = HardState()
@@ -51,7 +51,7 @@ class Restored(msgspec.Struct, frozen=True):
     excluded: str = ""
     """Why this node must not participate, or an empty string if it may."""
     stretches: tuple[tuple[int, int], ...] = ()
-    """The size of the log: see `LogSizes`."""
+    """Consecutive parts of the log, each as its last index and its size in bytes (`LogSizes`)."""
 
 
 READ_IDS: Final = 1 << 40
@@ -194,15 +194,17 @@ class RaftState:
     stalled_at: Millis | None = None
     """When the disk was last seen stalled, or None if that was too long ago to matter."""
     log_waited_ms: Millis = 0.0
-    """For how long writes have been pending while `flushed_io` has stayed at `flushed_io_at_tick`."""
+    """For how long the log has had pending writes without completing any."""
     flushed_io_at_tick: int = 0
+    """The value of `flushed_io` at the last tick. A different value shows that a write has completed since."""
     log_took_ms: Millis = 0.0
     """The value of `log_waited_ms` when the log last completed a write."""
     log_was_slow_at: Millis = float("-inf")
     """When a long wait for the log has last ended (`stalling`, rule 6)."""
     apply_waited_ms: Millis = 0.0
-    """For how long committed entries have waited while the applied index has stayed at `applied_at_tick`."""
+    """For how long committed entries have waited without any of them being applied."""
     applied_at_tick: int = 0
+    """The applied index at the last tick."""
     fitness: int = 0
     """The `Fitness` that follows from damage, stalls and `flags`. It is stored because every reply contains it."""
     leader: LeaderState | None = None
@@ -217,7 +219,8 @@ class RaftState:
     promised_until: Millis = 0.0
     """Until this time, this node votes for no candidate except `promised_to`, because that leader
     may serve reads based on this promise. The promise remains valid when this node forgets the
-    leader or campaigns, and after a restart, when the leader is unknown.
+    leader or campaigns. It is not stored, so a node that restarts assumes that it has just made
+    one, and `promised_to` is None.
     """
     election_deadline: Millis = 0.0
     vote_io: int = 0
@@ -400,15 +403,15 @@ class RaftState:
 
     def refuse_not_leader(self) -> Refusal:
         """Return the refusal for a request that only a leader can execute."""
+        me = self.me.node_id
         leader = self.known_leader or self.outgoing_leader
-        if leader is None or leader == self.me.node_id or self._is_gone(leader):
-            return Refusal(RefusalCode.NO_LEADER, f"node {self.me.node_id} knows no leader in term {self.term}")
-        does = "does" if self.known_leader is not None else "is transferring its leadership"
-        return Refusal(
-            RefusalCode.NOT_LEADER,
-            f"node {self.me.node_id} does not lead; node {leader} {does} (term {self.term})",
-            leader=leader,
-        )
+        if leader is None or leader == me or self._is_gone(leader):
+            return Refusal(RefusalCode.NO_LEADER, f"node {me} knows no leader in term {self.term}")
+        if self.known_leader is None:
+            detail = f"node {me} does not lead; node {leader} is transferring its leadership (term {self.term})"
+        else:
+            detail = f"node {me} does not lead; node {leader} does (term {self.term})"
+        return Refusal(RefusalCode.NOT_LEADER, detail, leader=leader)
 
     def _is_gone(self, leader: NodeId) -> bool:
         """Return whether the effective configuration lacks `leader`: no caller should be sent to a
@@ -445,8 +448,7 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
     """Return the state of a node that starts with what was stored."""
     applied = max(restored.applied, restored.snapshot.last_log_id)
     assert restored.last.index >= applied.index, "the log must not end before what is applied: reset it first"
-    later = [stored for stored in restored.memberships if stored.log_id.index > restored.snapshot.membership.log_id.index]
-    memberships = [restored.snapshot.membership, *later]
+    memberships = _memberships_since_snapshot(restored)
     vote = restored.hard_state.vote
     state = RaftState(
         config=config,
@@ -474,9 +476,17 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
     state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)
     state.ticked_at = now
     state.last_read_id = int(random() * READ_IDS)
-    # Before it stopped, this node may have promised a lease to another voter.
-    if vote.term > 0 and any(stored.membership.voters() - {me} for stored in memberships):
+    # A node that has seen a term may have promised a lease to another voter just before it stopped.
+    knows_other_voters = any(stored.membership.voters() - {me} for stored in memberships)
+    if vote.term > 0 and knows_other_voters:
         state.promised_until = now + config.leader_lease_ms
-    alone = state.is_voter and len(state.membership.voters()) == 1
-    state.election_deadline = now if alone else now + state.election_timeout()
+    is_only_voter = state.is_voter and len(state.membership.voters()) == 1
+    state.election_deadline = now if is_only_voter else now + state.election_timeout()
     return state
+
+
+def _memberships_since_snapshot(restored: Restored) -> list[StoredMembership]:
+    """Return the configuration of the snapshot, followed by the later ones in the log."""
+    in_snapshot = restored.snapshot.membership
+    later = [stored for stored in restored.memberships if stored.log_id.index > in_snapshot.log_id.index]
+    return [in_snapshot, *later]

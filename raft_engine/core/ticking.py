@@ -42,24 +42,34 @@ and not elect another leader.
 
 def on_ticked(state: RaftState, now: Millis, out: Outbox) -> None:
     """Execute every action that is due."""
-    # How much longer than two tick intervals this tick took to come.
-    late = max(0.0, now - state.ticked_at - 2 * state.config.tick_interval_ms)
+    since_last_tick_ms = now - state.ticked_at
     stalling.on_time(state, now, out)
-    if state.vote_io > state.flushed_io:
+    is_storing_vote = state.vote_io > state.flushed_io
+    if is_storing_vote:
         election_backoff.wait_for_own_vote(state, stalling.ran_ms(state, now))
-    _after_suspension(state, now)
+    state.ticked_at = now  # not earlier, because `stalling` measures its waits from the last tick
+    if since_last_tick_ms >= state.config.election_timeout_min_ms / 2:
+        _after_suspension(state, now)
     _sample_progress(state, state.leader, now)
     if state.flags.enable_tick:
         if state.leader is not None:
-            _lead(state, state.leader, now, late, out)
+            _lead(state, state.leader, now, since_last_tick_ms, out)
             purging.resume(state, out)
         elif state.candidate is not None or now >= state.election_deadline:
             election.on_time(state, now, out)
-    # Mostly nothing waits, and no rule is called.
+    _attend_to_pending_work(state, now, out)
+
+
+def _attend_to_pending_work(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Continue transfers and compaction, and end the waits that are over, even if the timers are switched off.
+
+    Usually nothing is pending. The conditions here only avoid calling rules that would have nothing to do.
+    """
     leader = state.leader
     if leader is not None and leader.heartbeats:
         heartbeating.expire(state, now, out)
-    if (leader is not None and leader.transfer is not None) or state.handed_over or state.transfer_waiter:
+    is_transferring = leader is not None and leader.transfer is not None
+    if is_transferring or state.handed_over or state.transfer_waiter:
         leadership_transfer.on_time(state, now, out)
     if state.damage is not None:
         damage.hand_over_if_damaged(state, now, out)
@@ -90,15 +100,11 @@ def _sample_progress(state: RaftState, leader: LeaderState | None, now: Millis) 
 
 
 def _after_suspension(state: RaftState, now: Millis) -> None:
-    """After a suspension, delay elections until messages that arrived meanwhile are read.
+    """Delay elections after a long gap between ticks, until the messages that arrived meanwhile are read.
 
-    This affects only the time of campaigns and of stepping down: votes and leases depend on the
-    times of messages.
+    This is safe, because it changes only when this node campaigns or steps down. Votes and leases depend
+    on the times of messages, which stay as they are.
     """
-    slept = now - state.ticked_at
-    state.ticked_at = now
-    if slept < state.config.election_timeout_min_ms / 2:
-        return
     state.woke_at = now
     read_until = now + state.config.heartbeat_interval_ms
     state.election_deadline = max(state.election_deadline, read_until)
@@ -106,16 +112,17 @@ def _after_suspension(state: RaftState, now: Millis) -> None:
         state.candidate.deadline = max(state.candidate.deadline, read_until)
 
 
-def _lead(state: RaftState, leader: LeaderState, now: Millis, late: Millis, out: Outbox) -> None:
-    """Do the leader's timed work.
-
-    The next tick may be delayed by `late` too, so a heartbeat that is due within that time is sent now.
-    """
+def _lead(state: RaftState, leader: LeaderState, now: Millis, since_last_tick_ms: Millis, out: Outbox) -> None:
+    """Step down if no quorum answers. Otherwise send the heartbeats and retransmissions that are due."""
+    # While this node was suspended it could read no answers, so only the silence since it woke counts.
     silence = min(quorum_silence(leader, now), now - state.woke_at)
     if silence >= state.config.election_timeout_max_ms * QUORUM_SILENCE_FACTOR:
         step_down(state, f"no quorum answered for {silence:.0f} ms", now, out)
         return
-    if now + late >= leader.next_heartbeat:
+    # A tick is late if it takes more than two intervals. The next tick may be as late as this one, so a
+    # heartbeat that falls due within that time is sent now.
+    late_ms = max(0.0, since_last_tick_ms - 2 * state.config.tick_interval_ms)
+    if now + late_ms >= leader.next_heartbeat:
         leader.next_heartbeat = now + state.config.heartbeat_interval_ms
         if state.flags.enable_heartbeat:
             start_round(state, leader, now, out, spare_ms=state.config.heartbeat_min_interval_ms)
@@ -130,4 +137,5 @@ def expire_election(state: RaftState, now: Millis, out: Outbox) -> None:
     if waiter is not None and now >= waiter.deadline:
         state.elect_waiter = None
         effective: dict[str, object] = {"term": state.candidate.term if state.candidate is not None else state.term}
-        out.respond(waiter.ticket, TriggerOutcome(True, False, "the election is in progress", effective))
+        outcome = TriggerOutcome(changed=True, observed=False, detail="the election is in progress", effective=effective)
+        out.respond(waiter.ticket, outcome)

@@ -23,7 +23,7 @@ from raft_engine.core.commands import SaveHardState, SendMessage
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.state import HandedOver, RaftState, VoteFlushed
-from raft_engine.types.ids import NOBODY, LogIndex, Millis, PeerId, Term
+from raft_engine.types.ids import NOBODY, LogIndex, Millis, NodeId, PeerId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import ReadIndexResponse, VoteRequest
 from raft_engine.types.outcomes import Refusal, RefusalCode
@@ -64,20 +64,15 @@ def adopt_leader(state: RaftState, vote: Vote, now: Millis, out: Outbox) -> None
     """Follow the leader elected with `vote`, and renew its lease."""
     assert vote.term >= state.vote.term
     leader = vote.node_id
-    mine = state.vote
-    known = mine.term == vote.term and mine.node_id == leader and mine.committed
+    own_vote = state.vote
+    # Whether this node's vote already names `leader` as the winner of this term.
+    known = own_vote.term == vote.term and own_vote.node_id == leader and own_vote.committed
     if not known or state.candidate is not None:
         # This ends a round of pre-votes too: late grants must not depose a leader that is heard
         # again.
         step_down(state, f"node {leader} leads term {vote.term}", now, out)
     if not known:
-        committed = Vote(vote.term, leader, committed=True)
-        if vote.term > state.flushed_vote.term or state.vote.term < vote.term:
-            save(state, committed, out)
-        else:
-            # The term is already durable. The term's leader need not be stored durably: because
-            # that leader exists, no other node can be elected in this term.
-            state.vote = committed
+        _record_winner(state, vote.term, leader, out)
     if state.known_leader != leader:
         state.known_leader = leader
         fail_reads(state, out)
@@ -89,6 +84,20 @@ def adopt_leader(state: RaftState, vote: Vote, now: Millis, out: Outbox) -> None
     state.seen_greater_log = False
     state.is_removed = False
     state.election_deadline = now + state.election_timeout()
+
+
+def _record_winner(state: RaftState, term: Term, leader: NodeId, out: Outbox) -> None:
+    """Replace this node's vote by one that names the leader of `term` (rule 2). Store it unless the term is durable.
+
+    Only the term has to survive a restart. The term has its leader, so no other node can be elected in
+    it, whichever vote this node remembers.
+    """
+    winner = Vote(term, leader, committed=True)
+    is_term_durable = term <= state.vote.term and term <= state.flushed_vote.term
+    if is_term_durable:
+        state.vote = winner
+    else:
+        save(state, winner, out)
 
 
 def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
@@ -106,6 +115,15 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
     state.election_deadline = now + state.election_timeout()
     if state.known_leader == state.me.node_id:
         state.known_leader = None
+    _fail_requests_to_leader(state, leader, why, out)
+    _keep_held_writes(state, leader, out)
+    if state.handed_over is None:
+        fail_reads(state, out)  # after a handover, the reads wait for the new leader, as the held writes do
+    out.report("stepped_down", why, state.me.node_id, warning=True)
+
+
+def _fail_requests_to_leader(state: RaftState, leader: LeaderState, why: str, out: Outbox) -> None:
+    """Answer the pending heartbeats, barriers and membership changes, and the reads that other nodes have asked for."""
     lost = Refusal(RefusalCode.LEADERSHIP_LOST, f"node {state.me.node_id} stopped leading: {why}")
     for heartbeat in leader.heartbeats:
         out.respond(heartbeat.ticket, lost)
@@ -118,10 +136,6 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
     for number, requester in unconfirmed_reads:
         if requester is not None:
             out.push(SendMessage(requester, ReadIndexResponse(number, LogIndex(0), NOBODY)))
-    _keep_held_writes(state, leader, out)
-    if state.handed_over is None:
-        fail_reads(state, out)  # otherwise the reads wait for the new leader, too
-    out.report("stepped_down", why, state.me.node_id, warning=True)
 
 
 def _keep_held_writes(state: RaftState, leader: LeaderState, out: Outbox) -> None:
@@ -137,10 +151,10 @@ def _keep_held_writes(state: RaftState, leader: LeaderState, out: Outbox) -> Non
 
 
 def forward_held_writes(state: RaftState, out: Outbox) -> None:
-    """Send the callers of held writes to the new leader or, if none is known in time, to the target
-    of the transfer.
+    """Send the callers of held writes to the new leader, or tell them that no leader is known.
 
-    A node that the configuration no longer names does not learn of the new leader.
+    A node that has left the configuration never learns of the new leader. It sends the callers to the
+    target of the transfer instead.
     """
     handed_over = state.handed_over
     state.handed_over = None
@@ -157,7 +171,8 @@ def forward_held_writes(state: RaftState, out: Outbox) -> None:
 def fail_reads(state: RaftState, out: Outbox) -> None:
     """Refuse the reads that the former leader was to confirm. A read that already has its read index stays."""
     state.read_question = 0
-    for number in [number for number, read in state.read_waiters.items() if not read.index]:
+    unconfirmed = [number for number, read in state.read_waiters.items() if not read.index]
+    for number in unconfirmed:
         out.respond_reads(state.read_waiters.pop(number).tickets, state.refuse_not_leader())
 
 
@@ -210,7 +225,9 @@ def _is_removed(state: RaftState, peer: PeerId) -> bool:
     configurations. No leader informs such a peer of its removal.
     """
     committed = state.committed_membership().membership
-    return not (committed.is_empty or committed.is_member(peer) or state.membership.is_member(peer))
+    if committed.is_empty:
+        return False
+    return not committed.is_member(peer) and not state.membership.is_member(peer)
 
 
 def _why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: Millis) -> str:
@@ -219,7 +236,11 @@ def _why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: 
     if request.term < state.term:
         return "term"
     if request.term == state.term:
-        if request.pre_vote or state.vote.committed or state.vote.node_id not in {NOBODY, sender.node_id}:
+        if request.pre_vote:
+            return "vote"  # a pre-vote asks about a new term, and this node has already entered that term
+        term_has_leader = state.vote.committed
+        has_voted_for_another = state.vote.node_id not in {NOBODY, sender.node_id}
+        if term_has_leader or has_voted_for_another:
             return "vote"
         if state.vote.node_id == sender.node_id:
             # The vote was granted before, but the answer may have been lost.
@@ -246,8 +267,9 @@ def _must_hold(state: RaftState) -> LogId:
 
 
 def _leader_may_be_active(state: RaftState, sender: PeerId, now: Millis) -> bool:
-    """Return whether a leader may be active. A leader that campaigns itself has lost its
-    leadership, so its own lease does not prevent its election.
+    """Return whether this node leads, or has promised a lease to a leader other than `sender` (rule 3).
+
+    A promise to `sender` itself is no obstacle, because a node that campaigns has stopped leading.
     """
     if state.leader is not None:
         return True

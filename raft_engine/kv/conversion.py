@@ -59,31 +59,43 @@ class Converter:
         self._files = files
         self._damage = damage
         self._attempt: _Attempt | None = None
-        self._not_before: dict[Path, float] = {}  # by file, so that an installed snapshot does not inherit the pause
+        self._not_before: dict[Path, float] = {}
+        """When the next attempt may begin. It is kept by file, so that an installed snapshot does not inherit the pause."""
 
     def step(self, database: Database, changes: Mapping[bytes, Item | None]) -> Path | None:
         """Continue the conversion after `changes` were committed. When the conversion is complete,
         return a durable file with the same state.
         """
         if self._attempt is not None and self._attempt.source is not database:
-            self.cancel()
+            self.cancel()  # an installed snapshot has replaced the database
         if database.meta.format != UNCHECKED_FORMAT:
             return None
         try:
-            if self._damage.reason:
-                self.cancel()
-            elif self._attempt is not None:
-                return self._continue(self._attempt, changes)
-            elif time.monotonic() >= self._not_before.get(database.path, 0.0):
-                self._begin(database)
+            return self._advance(database, changes)
         except (RaftError, OSError, *ERRORS) as error:
-            if isinstance(error, Damaged):
-                self._damage.record_error(error)
-            if not self.obstacle:
-                logger.warning("the conversion of the database is postponed: %s", error)
-            self.obstacle = str(error)
+            self._postpone(error)
+            return None
+
+    def _advance(self, database: Database, changes: Mapping[bytes, Item | None]) -> Path | None:
+        """Cancel, continue or begin an attempt. Return the new file if the attempt is complete."""
+        if self._damage.reason:
             self.cancel()
+            return None
+        if self._attempt is not None:
+            return self._continue(self._attempt, changes)
+        if time.monotonic() >= self._not_before.get(database.path, 0.0):
+            self._begin(database)
         return None
+
+    def _postpone(self, error: BaseException) -> None:
+        """Give up the attempt because of `error`. A later step tries again, unless the error is damage."""
+        if isinstance(error, Damaged):
+            self._damage.record_error(error)
+        is_reported = bool(self.obstacle)
+        if not is_reported:
+            logger.warning("the conversion of the database is postponed: %s", error)
+        self.obstacle = str(error)
+        self.cancel()
 
     def _begin(self, database: Database) -> None:
         require_space(self._files, database.path.parent, database.used_bytes())
@@ -170,14 +182,18 @@ class _Attempt:
                 found = f"{builder.key_count} of {meta.key_count} keys, with {builder.data_bytes} of {meta.data_bytes} bytes"
                 raise damaged_database(f"the database has {found}", self.source.path)
             builder.window_from = meta.window_from
-            with closing(self.source.pinned()) as pinned:
-                remembered = pinned.remembered()
-                while rows := list(islice(remembered, BLOCK_ROWS_MAX)):
-                    builder.add_remembered(rows)
+            self._copy_remembered()
             builder.finish(meta.applied)
         except ERRORS as error:
             raise_translated(error, "converting the state machine", self.path)
         self._files.fsync(self._descriptor)
+
+    def _copy_remembered(self) -> None:
+        """Copy the results that the store remembers for idempotency keys."""
+        with closing(self.source.pinned()) as pinned:
+            remembered = pinned.remembered()
+            while rows := list(islice(remembered, BLOCK_ROWS_MAX)):
+                self._builder.add_remembered(rows)
 
     def close(self) -> None:
         """End the thread and close the new file, which the caller renames or removes."""
@@ -187,6 +203,7 @@ class _Attempt:
         self._opened.close()
 
     def _run(self) -> None:
+        """Check and copy the old file in the attempt's own thread, and report the end through `copied`."""
         try:
             with closing(self._view):
                 self._view.check_structure()
@@ -201,28 +218,36 @@ class _Attempt:
             self.copied.set_result(None)
 
     def _copy(self) -> None:
+        """Copy block after block, and repeat the waiting changes after each, until the end or until `close`."""
         pacer = Pacer()
-        unsynced = 0
+        unsynced_bytes = 0
         with closing(Reader(self.source)) as reader:
             while self._next_key is not None and not self._is_closed:
-                with reader.transaction() as connection:
-                    block = next(read_blocks(connection, self.source.path, self._next_key), None)
-                if block is not None:
-                    self._builder.add_items(_decode_block(block.data[LENGTH.size :]).rows)
-                    unsynced += len(block.data)
-                self._next_key = None if block is None else block.last_key + b"\0"
-                if unsynced >= WRITE_BEHIND_BYTES:
+                unsynced_bytes += self._copy_block(reader, self._next_key)
+                if unsynced_bytes >= WRITE_BEHIND_BYTES:
                     require_space(self._files, self.path.parent, 0, self._builder.data_bytes)
                     self._files.write_behind(self._descriptor)
-                    unsynced = 0
+                    unsynced_bytes = 0
                 self._catch_up()
                 pacer.pause()
+
+    def _copy_block(self, reader: Reader, start: bytes) -> int:
+        """Copy one block of rows from the key `start` on, and move `_next_key` past it. Return the block's size."""
+        with reader.transaction() as connection:
+            block = next(read_blocks(connection, self.source.path, start), None)
+        if block is None:
+            self._next_key = None
+            return 0
+        self._builder.add_items(_decode_block(block.data[LENGTH.size :]).rows)
+        self._next_key = block.last_key + b"\0"  # the smallest possible key after the block
+        return len(block.data)
 
     def _catch_up(self) -> None:
         """Repeat the waiting changes to the keys that are already copied. The other keys will
         include their changes when they are read.
         """
-        end = self._next_key
+        next_key = self._next_key
         while self._waiting:
             changes = self._waiting.popleft()
-            self._builder.change({key: item for key, item in changes.items() if end is None or key < end})
+            to_copied_keys = {key: item for key, item in changes.items() if next_key is None or key < next_key}
+            self._builder.change(to_copied_keys)

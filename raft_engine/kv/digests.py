@@ -1,9 +1,9 @@
 """Digests of the state at marked entries, computed in a separate thread.
 
-A blank entry with the data `digest` is called a mark. Every node takes a view when it applies that
-entry, so the nodes' digests can be compared while all nodes continue. A view uses memory for later
-changes, so the digest of a view is either computed soon or abandoned, and only the latest marks are
-kept.
+A blank entry with the data `digest` is called a mark. When a node applies that entry, it takes a
+*view*, which keeps showing the state at that entry. So the nodes' digests can be compared while all
+nodes continue. A view uses memory for later changes, so the digest of a view is either computed soon
+or abandoned, and only the latest marks are kept.
 
 Requested digests are computed first, in the order of the requests. If no digest is requested, the
 digest of the newest mark is computed. A node that catches up over old marks would otherwise read
@@ -64,8 +64,11 @@ class Digest:
         self.is_waiting = True
         """The computation has not started."""
         self.is_asked = False
+        """Whether a caller has requested this digest."""
         self.is_postponed = False
+        """Whether this digest waits for a request even while its mark is the newest (`Digests.postpone_next`)."""
         self.since = time.monotonic()
+        """When the wait for a request began."""
         self._steps: Generator[None, None, str] | None = digest_steps(view)
         self._outcome: str | Exception | None = None
         """The result of `work`, which runs without the lock. `settle` passes it on to `value`."""
@@ -93,13 +96,21 @@ class Digest:
         """Set the result if the computation is finished, and release the view if it is no longer
         needed.
         """
-        if self._outcome is not None and not self.is_over and self.value.set_running_or_notify_cancel():
-            if isinstance(self._outcome, Exception):
-                self.value.set_exception(self._outcome)
-            else:
-                self.value.set_result(self._outcome)
-        if self.value.done():
-            self._steps = None
+        outcome = self._outcome
+        if outcome is not None and not self.is_over:
+            self._publish(outcome)
+        if self.is_over:
+            self._steps = None  # the generator holds the view
+
+    def _publish(self, outcome: str | Exception) -> None:
+        """Pass the outcome on to `value`, unless a caller has just cancelled that future."""
+        is_cancelled = not self.value.set_running_or_notify_cancel()
+        if is_cancelled:
+            return
+        if isinstance(outcome, Exception):
+            self.value.set_exception(outcome)
+        else:
+            self.value.set_result(outcome)
 
     def give_up(self) -> None:
         """Cancel the computation."""
@@ -139,8 +150,7 @@ class Digests:
         """Cancel unfinished digests, and let the thread end."""
         with self._changed:
             self._is_closed = True
-            for digest in (*self._asked, *self._marks.values()):
-                self._give_up(digest)
+            self._give_up_all()
             self._changed.notify_all()
 
     def postpone_next(self) -> None:
@@ -157,7 +167,8 @@ class Digests:
             view_s: How long it took to take the view.
         """
         with self._changed:
-            newest = self._marks[view.last_applied.index] = Digest(view, self._damage.count, view_s)
+            newest = Digest(view, self._damage.count, view_s)
+            self._marks[view.last_applied.index] = newest
             newest.is_postponed = self._postpones_next
             self._postpones_next = False
             if value:
@@ -187,14 +198,15 @@ class Digests:
                 return digest
             self._awaited[index] = None
             if len(self._awaited) > AWAITED_MAX:
-                del self._awaited[next(iter(self._awaited))]
+                oldest = next(iter(self._awaited))
+                del self._awaited[oldest]
             return None
 
     def of_now(self, last_applied: LogId, take_view: Callable[[], View], *, view_s: float = 0.0) -> Digest:
-        """Return an unfinished digest of the current state, so that every request causes the data
-        to be read.
+        """Request and return a digest of the current state.
 
-        Callers share a digest that is running for this entry, or that has not started. So any
+        A finished digest is never reused, so that every request causes the data to be read. An unfinished
+        one is shared if it is for the entry `last_applied`, or if its computation has not started. So any
         number of callers cause at most two views.
         """
         with self._changed:
@@ -218,10 +230,14 @@ class Digests:
         if digest is not self._working:  # the thread releases the view that it is reading
             digest.settle()
 
+    def _give_up_all(self) -> None:
+        for digest in (*self._asked, *self._marks.values()):
+            self._give_up(digest)
+
     def _wake(self) -> None:
+        """Let the thread see new work. After `close`, that work is cancelled instead."""
         if self._is_closed:
-            for digest in (*self._asked, *self._marks.values()):
-                self._give_up(digest)
+            self._give_up_all()
         elif self._thread is None:
             self._thread = Thread(target=self._run, name="kv-digest", daemon=True)
             self._thread.start()
@@ -229,7 +245,7 @@ class Digests:
             self._changed.notify_all()
 
     def _first(self) -> Digest | None:
-        """Return the digest to compute next."""
+        """Return the most urgent digest, which is the first that was requested, or else that of the newest mark."""
         self._asked = [digest for digest in self._asked if not digest.is_over]
         if self._asked:
             return self._asked[0]
@@ -266,13 +282,9 @@ class Digests:
             digest.work(self._go_on)
 
     def _next(self) -> Digest | None:
-        """Return the digest to compute next, or None if nothing is left to do and the thread must end."""
+        """Wait for the digest to compute next. Return None if nothing is left to do and the thread must end."""
         with self._changed:
-            if self._working is not None:
-                if self._working.error is not None:
-                    self._damage.record_error(self._working.error)
-                self._working.settle()
-                self._working = None
+            self._end_turn()
             while (digest := self._first()) is None:
                 wait_s = self._drop_unasked()
                 if wait_s is None:
@@ -282,6 +294,16 @@ class Digests:
             digest.is_waiting = False
             self._working = digest
             return digest
+
+    def _end_turn(self) -> None:
+        """Put aside the digest that the thread has worked on, and publish its result if it has one. Hold the lock."""
+        digest = self._working
+        if digest is None:
+            return
+        if digest.error is not None:
+            self._damage.record_error(digest.error)
+        digest.settle()
+        self._working = None
 
     def _go_on(self) -> bool:
         """Return whether the digest that is being computed is still the most urgent one."""

@@ -33,7 +33,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from raft_engine.errors import Damaged, Panicked, RaftError, Stopped, StorageFailed
 from raft_engine.kv import layer_writer
@@ -72,9 +72,9 @@ T = TypeVar("T")
 ALARM_BYTES: Final = 32 * 1024 * 1024
 ALARM_AFTER_S: Final = 10.0
 ALARM_BESIDE_VIEWS_S: Final = 900.0
-"""A write-ahead log of `ALARM_BYTES` is reported if it has been held for this long. The store's own
-views get more time than a reader in another process, because the store cannot stop such a reader
-before the disk is full.
+"""An open reader keeps the write-ahead log from shrinking. A log above `ALARM_BYTES` is reported once a
+reader in another process has held it for `ALARM_AFTER_S`, or any reader for `ALARM_BESIDE_VIEWS_S`. The
+other process is reported sooner because the store cannot stop it before the disk is full.
 """
 COUNTED_ITEMS_MAX: Final = 1000
 """The number of keys includes at most this many waiting changes; counting more would take long."""
@@ -89,6 +89,18 @@ QUICK_READS: Final = 1000
 def blocks_read() -> int:
     """Return how many blocks this thread has read from disks."""
     return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
+
+
+class _CheckedFile(NamedTuple):
+    """A received file that may be installed. `digest` is "" if the check has not computed it."""
+
+    last_log_id: LogId
+    digest: str
+
+
+class _Counts(NamedTuple):
+    key_count: int
+    data_bytes: int
 
 
 class DiskStore(KeyValueStore, SendsFile):
@@ -127,8 +139,8 @@ class DiskStore(KeyValueStore, SendsFile):
             self._converter = Converter(self._state_files.files, self.known_damage)
         self._reserved_file = ReservedFile()
         self._views = OpenViews(self._gate, self._state_files, self._reserved_file)
-        self._checked: tuple[LogId, str] | None = None
-        """The last entry of the file that was checked last, and its digest if that is known."""
+        self._checked: _CheckedFile | None = None
+        """The received file that was checked most recently."""
         self._quick_reads = 0
         """The number of reads from the database since one of them last had to wait for the disk."""
         self._per_thread = threading.local()
@@ -173,18 +185,19 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
         writer = self._writer
-        runs_in_thread = self.is_slow  # `may_take_long` has had the engine move this call off the event loop
-        if writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES):
+        # These are the conditions of `may_take_long`, under which the engine makes this call in a thread.
+        is_disk_slow = self.is_slow
+        must_wait_for_writer = writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES)
+        if must_wait_for_writer:
             writer.wait_for_room(self._delay_s)
-            runs_in_thread = True
         layer = writer.now.layers[0]
-        before = layer.size_bytes
-        if runs_in_thread:  # a read that hangs there would go unnoticed without `DiskCall`
-            with DiskCall(self._directory):
+        bytes_before = layer.size_bytes
+        if is_disk_slow or must_wait_for_writer:
+            with DiskCall(self._directory):  # a read that hangs in a thread would otherwise go unnoticed
                 results = KeyValueStore.apply(self, entries)
         else:
             results = KeyValueStore.apply(self, entries)
-        self._delay_s = (layer.size_bytes - before) * writer.write_s_per_byte
+        self._delay_s = (layer.size_bytes - bytes_before) * writer.write_s_per_byte
         if writer.is_idle or writer.is_full(layer):
             with self._gate:
                 writer.wake()
@@ -193,8 +206,10 @@ class DiskStore(KeyValueStore, SendsFile):
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
         """Apply an entry that is not made of plain puts.
 
-        At a mark, the file is reserved if that was requested, which also computes the mark's digest. A
-        full layer is frozen even within a batch, because one batch may delete any number of keys.
+        If the file is to be reserved at this mark (`reserved_file.py`), the reservation computes the mark's
+        digest, and nothing else is left to apply.
+
+        A full layer is frozen even within a batch, because one batch may delete any number of keys.
         """
         if self._reserved_file.is_wanted and entry.kind == EntryKind.BLANK and entry.data == MARK_DATA:
             self._reserved_file.keep(self._hold_file_at(entry.log_id))
@@ -290,10 +305,11 @@ class DiskStore(KeyValueStore, SendsFile):
             return self._hold_file_at(self.last_applied)
 
     def _hold_file_at(self, last_applied: LogId) -> HeldDatabase:
+        """Have the writing thread checkpoint the state at `last_applied` into the file, and open two views of it."""
         self._reserved_file.release()  # its view would prevent the checkpoint
         is_in_file = self._writer.after_commit(Database.complete_file)
         for_digest = self._add_view(last_applied, checks_structure=True)
-        view = self._view(last_applied)
+        view = self._view(last_applied)  # last, because it freezes the layer to which the two lines above have added
         held = HeldDatabase(
             database=self._writer.now.database,
             view=view,
@@ -319,24 +335,23 @@ class DiskStore(KeyValueStore, SendsFile):
         self._digests.postpone_next()
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
-        self._checked = last_log_id, check_database(path, last_log_id, progress, self._cluster_id())
+        digest = check_database(path, last_log_id, progress, self._cluster_id())
+        self._checked = _CheckedFile(last_log_id, digest)
 
     def accept_verified_file(self, path: Path, last_log_id: LogId) -> None:
         """Take the place of `check_file` for a file that its sender has checked, and whose pages have arrived intact."""
         check_identity(path, last_log_id, self._cluster_id())
-        self._checked = last_log_id, ""
+        self._checked = _CheckedFile(last_log_id, digest="")
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
         """Install a received file, and add a mark for its state, so that it can be compared with the sender's."""
         self._replace_by(path)
-        if self._checked is None:
-            return
-        checked_at, digest = self._checked
-        if checked_at != last_log_id:
+        checked = self._checked
+        if checked is None or checked.last_log_id != last_log_id:
             return
         with self._gate:
-            if digest:  # the check has computed it, so this view is never opened
-                self._digests.mark(DiskView(last_log_id, self.known_damage), digest)
+            if checked.digest:  # the check has computed it, so this view is never opened
+                self._digests.mark(DiskView(last_log_id, self.known_damage), checked.digest)
             else:
                 self._digests.mark(self._view(last_log_id))
 
@@ -397,25 +412,25 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
-        while True:
-            now = self._writer.now
-            for layer in now.layers:
+        while True:  # repeated only if a restore replaces the database during the read
+            contents = self._writer.now
+            for layer in contents.layers:
                 item = layer.items.get(key, NOT_CACHED)
                 if not isinstance(item, NotCached):
                     return item
-            cached = now.cache.get(key)
+            cached = contents.cache.get(key)
             if not isinstance(cached, NotCached):
                 return cached
             begun = time.monotonic()
             try:
-                stored = now.database.get(key)
+                stored = contents.database.get(key)
             except Closed:
-                self._check_replaced(now.database)
+                self._check_replaced(contents.database)
             except RaftError as error:
                 self.known_damage.record_error(error)
                 raise
             else:
-                now.cache.keep(key, stored)
+                contents.cache.keep(key, stored)
                 has_waited = time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk()
                 if has_waited or self.is_slow:
                     self._note_reads(1, has_waited=has_waited)
@@ -437,8 +452,8 @@ class DiskStore(KeyValueStore, SendsFile):
         self._quick_reads = 0
 
     def is_cached(self, key: bytes) -> bool:
-        now = self._writer.now
-        return now.cache.get(key) is not NOT_CACHED or any(key in layer.items for layer in now.layers)
+        contents = self._writer.now
+        return contents.cache.get(key) is not NOT_CACHED or any(key in layer.items for layer in contents.layers)
 
     def _has_waited_for_disk(self) -> bool:
         """Return whether this thread has read from a disk since the last call.
@@ -446,10 +461,10 @@ class DiskStore(KeyValueStore, SendsFile):
         A slow read may instead have waited for the GIL or for other reads. In that case, more
         threads would make the delay worse.
         """
-        before: int = getattr(self._per_thread, "blocks_read", 0)
+        blocks_before: int = getattr(self._per_thread, "blocks_read", 0)
         blocks = blocks_read()
         self._per_thread.blocks_read = blocks
-        return blocks > before
+        return blocks > blocks_before
 
     def scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         assert limit >= 1
@@ -465,55 +480,57 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._read_span(prefix, after, Span.count)
 
     def _read_span(self, prefix: bytes, after: bytes, read: Callable[[Span], T]) -> T:
-        """Call `read` with the stored keys that begin with `prefix` and follow `after`, and their waiting changes."""
+        """Call `read` with the stored keys that begin with `prefix` and follow `after`, and their waiting changes.
+
+        The changes are collected before the database is read. If the writing thread commits later entries
+        in between, the older changes could hide the newer values in the database. The read then starts
+        over, as it does if a restore replaces the database.
+        """
         start = max(prefix, after + b"\0")
         while True:
             self._writer.check_open()
-            # Read this value first, so that the layers contain at least these entries.
-            applied = self.last_applied
-            now = self._writer.now
-            changes = _waiting_changes(now, start, prefix)
+            applied = self.last_applied  # read before the layers, so that they contain at least the entries up to here
+            contents = self._writer.now
+            changes = _waiting_changes(contents, start, prefix)
             try:
-                with self.known_damage.recording(), open_span(now.database, start, prefix, changes) as (written, span):
-                    # If the database is ahead, a layer was written meanwhile, of which `changes` may
-                    # have only an older part. The loop then starts over.
+                with self.known_damage.recording(), open_span(contents.database, start, prefix, changes) as (written, span):
                     if written <= applied:
                         return read(span)
             except Closed:
-                self._check_replaced(now.database)
+                self._check_replaced(contents.database)
 
     @property
     def key_count(self) -> int:
-        return self._counts()[0]
+        return self._counts().key_count
 
     @property
     def data_bytes(self) -> int:
-        return self._counts()[1]
+        return self._counts().data_bytes
 
-    def _counts(self) -> tuple[int, int]:
+    def _counts(self) -> _Counts:
         """Return the number and the size of the keys.
 
         Under a heavy load, or if the disk cannot be read, the waiting changes are left out. This
         method must not fail then, because the status of a node must still report the node's
-        problems.
+        problems. The count starts over in the same cases as `_read_span`.
         """
         while True:
-            applied = self.last_applied  # read first, as in `_read_span`
-            now = self._writer.now
-            waiting = sum(len(layer.items) for layer in now.layers)
-            if waiting > COUNTED_ITEMS_MAX or waiting == 0 or self._writer.is_closed:
-                return now.database.meta.key_count, now.database.meta.data_bytes
-            changes = _waiting_changes(now, start=b"", prefix=b"")
+            applied = self.last_applied  # read before the layers, as in `_read_span`
+            contents = self._writer.now
+            change_count = sum(len(layer.items) for layer in contents.layers)
+            if change_count == 0 or change_count > COUNTED_ITEMS_MAX or self._writer.is_closed:
+                return _stored_counts(contents.database)
+            changes = _waiting_changes(contents, start=b"", prefix=b"")
             try:
-                written, key_count, data_bytes = counts_after(now.database, changes)
+                written, key_count, data_bytes = counts_after(contents.database, changes)
             except Closed:
-                self._check_replaced(now.database)
+                self._check_replaced(contents.database)
+                continue
             except RaftError as error:
                 self.known_damage.record_error(error)
-                return now.database.meta.key_count, now.database.meta.data_bytes
-            else:
-                if written <= applied:
-                    return key_count, data_bytes
+                return _stored_counts(contents.database)
+            if written <= applied:
+                return _Counts(key_count, data_bytes)
 
     @property
     def remembered_count(self) -> int:
@@ -545,9 +562,9 @@ class DiskStore(KeyValueStore, SendsFile):
         on page checksums. If it confirms all of them, only the other conditional operations are returned.
         Otherwise all operations are returned, and `get` finds the condition that fails, or the damage.
         """
-        now = self._writer.now
+        contents = self._writer.now
         keys = {operation.key for operation in operations}
-        keys_in_layers = {key for layer in now.layers for key in layer.items.keys() & keys}
+        keys_in_layers = {key for layer in contents.layers for key in layer.items.keys() & keys}
         keys_and_revisions: list[Field] = []  # flat: key, revision, key, revision, …
         not_in_query = []
         for operation in operations:
@@ -561,7 +578,7 @@ class DiskStore(KeyValueStore, SendsFile):
         if not self.verifies_absence or len(keys_and_revisions) < MANY_OPERATIONS:
             return operations
         blocks_before = blocks_read()
-        is_confirmed = now.database.confirms_revisions(keys_and_revisions)
+        is_confirmed = contents.database.confirms_revisions(keys_and_revisions)
         self._note_reads(len(keys_and_revisions) // 2, has_waited=blocks_read() > blocks_before)
         return not_in_query if is_confirmed else operations
 
@@ -626,9 +643,14 @@ class DiskStore(KeyValueStore, SendsFile):
         return view
 
 
-def _waiting_changes(now: Contents, start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
+def _stored_counts(database: Database) -> _Counts:
+    """Return the counts of the last commit, which take no read from the disk."""
+    return _Counts(database.meta.key_count, database.meta.data_bytes)
+
+
+def _waiting_changes(contents: Contents, start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
     """Return the changes in the layers to the keys from `start` on that begin with `prefix`."""
-    newest, *frozen = now.layers
+    newest, *frozen = contents.layers
     # The newest layer may be changed concurrently. Copying it is atomic, as its keys are plain bytes.
     return changes_from([newest.items.copy(), *(layer.items for layer in frozen)], start, prefix)
 
