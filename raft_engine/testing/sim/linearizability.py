@@ -188,10 +188,13 @@ class _Search:
         """The answered operations that could have followed `best` in time, but do not fit."""
         self.state: Hashable = ABSENT
         """The register's value after the placed operations."""
+        self.explored: set[tuple[int, Hashable]] = set()
+        """Each (`placed_bits`, `state`) that the search has reached. What can follow depends only on these two,
+        so another order that leads to the same pair need not be tried.
+        """
 
     def run(self) -> bool:
         """Search, and return whether an order was found."""
-        explored: set[tuple[int, Hashable]] = set()  # (placed_bits, state); the order that led there does not matter
         path: list[_Choice] = []
         candidates = iter(self._candidates())
         while self.answered_placed < len(self.answered):
@@ -200,34 +203,45 @@ class _Search:
                 self.undecided = True
                 return False
             number = next(candidates, None)
-            if number is None:  # a dead end, so take back the last choice
-                if len(path) >= len(self.best):
-                    self.best = [choice.number for choice in path]
-                    self.stuck = [self.answered[number] for number in self._answered_candidates()]
+            if number is None:
+                self._note_dead_end(path)
                 if not path:
                     return False
-                choice = path.pop()
-                self._take_back(choice.number)
-                self.state = choice.before
-                candidates = choice.others
+                last_choice = path.pop()
+                self._take_back(last_choice)
+                candidates = last_choice.others
                 continue
-            after = _step(self.state, self.all[number])
-            if after is _IMPOSSIBLE or (self.placed_bits | 1 << number, after) in explored:
-                continue
-            path.append(_Choice(number, self.state, candidates))
-            self._place(number)
-            self.state = after
-            explored.add((self.placed_bits, after))
-            candidates = iter(self._candidates())
+            state_before = self.state
+            if self._try_to_place(number):
+                path.append(_Choice(number, state_before, candidates))
+                candidates = iter(self._candidates())
         return True
 
-    def _place(self, number: int) -> None:
+    def _note_dead_end(self, path: Sequence[_Choice]) -> None:
+        """Keep `path` for `explain`, unless an earlier dead end was longer."""
+        if len(path) >= len(self.best):
+            self.best = [choice.number for choice in path]
+            self.stuck = [self.answered[number] for number in self._answered_candidates()]
+
+    def _try_to_place(self, number: int) -> bool:
+        """Place an operation if it fits the register's value and leads somewhere new. Return whether it was placed."""
+        state_after = _step(self.state, self.all[number])
+        if state_after is _IMPOSSIBLE:
+            return False
+        bits_after = self.placed_bits | (1 << number)
+        if (bits_after, state_after) in self.explored:
+            return False
+        self.explored.add((bits_after, state_after))
+        self.state = state_after
         self.placed[number] = 1
-        self.placed_bits |= 1 << number
+        self.placed_bits = bits_after
         if number < len(self.answered):
             self.answered_placed += 1
+        return True
 
-    def _take_back(self, number: int) -> None:
+    def _take_back(self, choice: _Choice) -> None:
+        number = choice.number
+        self.state = choice.before
         self.placed[number] = 0
         self.placed_bits &= ~(1 << number)
         if number < len(self.answered):
@@ -236,12 +250,14 @@ class _Search:
             heapq.heappush(self.returns, (_end(self.answered[number]), number))
 
     def _first_return(self) -> float:
-        """Return when the first unplaced answered operation returned. The next operation to place
-        must have been called before that time.
+        """Return the earliest time at which an unplaced operation returned.
+
+        An operation that was called after that time must follow the one that returned, so it cannot come next.
         """
         while self.returns and self.placed[self.returns[0][1]]:
             heapq.heappop(self.returns)
-        return self.returns[0][0]
+        return_time, _number = self.returns[0]
+        return return_time
 
     def _answered_candidates(self) -> list[int]:
         """Return the unplaced answered operations that were called before any of them returned."""
@@ -259,36 +275,45 @@ class _Search:
         candidates = self._answered_candidates()
         if not self.unanswered:
             return candidates
-        first_return = self._first_return()
         observers = [self.answered[number] for number in candidates]
+        return candidates + self._unanswered_candidates(observers)
+
+    def _unanswered_candidates(self, observers: Sequence[Operation]) -> list[int]:
+        """Return the unplaced unanswered writes that may come next, and that `observers` or an unanswered cas
+        could observe.
+
+        The others are left out, because a write that nothing observes before the next write need not have happened.
+        """
+        first_return = self._first_return()
         values_read = {item.result for item in observers if item.action == "get"}
         any_write_matters = any(map(_reads_and_writes, observers))
-        for number in range(len(self.answered), len(self.all)):
-            item = self.all[number]
-            if item.called > first_return:
+        candidates: list[int] = []
+        for number, write in enumerate(self.unanswered, start=len(self.answered)):
+            if write.called > first_return:
                 break
-            written = _written_by(item)
-            # An unanswered write that nothing observes before the next write need not have happened.
-            may_be_observed = any_write_matters or written in values_read or written in self.compared
+            value = _written_by(write)
+            may_be_observed = any_write_matters or value in values_read or value in self.compared
             if may_be_observed and not self.placed[number]:
                 candidates.append(number)
         return candidates
 
     def explain(self, key: Hashable) -> str:
+        """Return why `run` found no order: it ran out of steps, or even its longest order came to a dead end."""
+        answered = len(self.answered)
         if self.undecided:
-            return f"key {key!r}: undecided after {self.work_max} steps ({len(self.answered)} operations answered, {len(self.unanswered)} open)"
+            counts = f"{answered} operations answered, {len(self.unanswered)} open"
+            return f"key {key!r}: undecided after {self.work_max} steps ({counts})"
         state: Hashable = ABSENT
         for number in self.best:
             state = _step(state, self.all[number])
-        last = [f"  {self.all[number]}" for number in self.best[-5:]]
-        next_ones = [f"  {item}" for item in self.stuck[:8]]
-        placed = sum(number < len(self.answered) for number in self.best)
-        verdict = (
-            f"key {key!r} is not linearizable: at most {placed} of {len(self.answered)} answered operations can be ordered"
-        )
-        ordered = ["the last of them:", *last] if last else []
-        stuck = f"then the register holds {state!r}, and one of these would have to be next:"
-        return "\n".join([verdict, *ordered, stuck, *next_ones])
+        ordered = sum(number < answered for number in self.best)
+        lines = [f"key {key!r} is not linearizable: at most {ordered} of {answered} answered operations can be ordered"]
+        if self.best:
+            lines.append("the last of them:")
+            lines += [f"  {self.all[number]}" for number in self.best[-5:]]
+        lines.append(f"then the register holds {state!r}, and one of these would have to be next:")
+        lines += [f"  {operation}" for operation in self.stuck[:8]]
+        return "\n".join(lines)
 
 
 _IMPOSSIBLE: Final = object()
@@ -377,15 +402,15 @@ def check_stale(reads: Iterable[StaleRead], writes: Sequence[tuple[int, Hashable
         indexes, values = writes_by_key.setdefault(key, ([], []))
         indexes.append(index)
         values.append(value)
-    latest: dict[Hashable, int] = {}
+    last_index_of_reader: dict[Hashable, int] = {}
     for read in reads:
-        before = latest.get(read.reader, 0)
-        if read.index < before:
-            return Verdict(False, key=read.key, why=f"{read.reader} went back from index {before}: {read}")
-        latest[read.reader] = read.index
+        previous_index = last_index_of_reader.get(read.reader, 0)
+        if read.index < previous_index:
+            return Verdict(False, key=read.key, why=f"{read.reader} went back from index {previous_index}: {read}")
+        last_index_of_reader[read.reader] = read.index
         indexes, values = writes_by_key.get(read.key, ([], []))
-        position = bisect_right(indexes, read.index)
-        value = values[position - 1] if position else ABSENT
-        if value != read.value:
-            return Verdict(False, key=read.key, why=f"at index {read.index} the log says {value!r}: {read}")
+        writes_applied = bisect_right(indexes, read.index)
+        value_in_log = values[writes_applied - 1] if writes_applied else ABSENT
+        if value_in_log != read.value:
+            return Verdict(False, key=read.key, why=f"at index {read.index} the log says {value_in_log!r}: {read}")
     return Verdict(True)

@@ -31,11 +31,13 @@ from raft_engine.core.events import (
     SnapshotRequested,
     TransferLeaderRequested,
 )
+from raft_engine.runtime.log_worker import LogCommand
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
 from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.format import SEGMENT_HEADER_BYTES, decode_segment_header
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.two_slots import SLOT_BYTES
+from raft_engine.testing.scenarios.disk import DiskImage
 from raft_engine.testing.sim.clients import Users
 from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.copies import Action, Copies
@@ -47,7 +49,8 @@ from raft_engine.testing.sim.operators import Operators
 from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY, Returns
 from raft_engine.testing.sim.slowness import Slowness
 from raft_engine.testing.sim.stalls import Stalls
-from raft_engine.types.ids import LogIndex, NodeId
+from raft_engine.types.ids import LogIndex, NodeId, PeerId
+from raft_engine.types.log_id import LogId
 
 SKEW_MAX: Final = 0.04
 JUMP_MS_MAX: Final = 1000.0
@@ -108,6 +111,7 @@ class Nemesis:
             ("disk_hangs", faults.stalls_per_s, Stalls(self._simulation, self._clients).begin),
             ("slow_election", faults.slowdowns_per_s, Slowness(self._simulation).begin),
         ]
+        # A name selects the random stream and the slot of serials. The action may record its fault as another kind.
         for name, rate, action in plan:
             self._simulation.repeat(f"times of {name}", rate, partial(self._inject, slot_of(name), action))
 
@@ -187,15 +191,18 @@ class Nemesis:
         self._simulation.note_fault(serial, "clock_skew", node.me, f" runs at {rate:.4f}", lasts_ms=1000.0)
 
     def _jump(self, serial: int, dice: random.Random) -> None:
+        """Let a node's monotonic clock jump forwards, and its wall clock in either direction."""
         node = self._any_node(dice)
         jump = dice.random() ** 2 * JUMP_MS_MAX
         node.set_clock(node.rate, jump)
         self._simulation.void_leases()
-        wall = (2 * dice.random() - 1) * WALL_JUMP_MS_MAX
-        node.wall_jump_ms += wall
-        if wall < 0:
+        wall_jump = (2 * dice.random() - 1) * WALL_JUMP_MS_MAX
+        node.wall_jump_ms += wall_jump
+        if wall_jump < 0:
             self._simulation.chaos.count("clock_back")
-        self._simulation.note_fault(serial, "clock_jump", node.me, f" by {jump:.0f} ms, its time of day by {wall:.0f} ms")
+        self._simulation.note_fault(
+            serial, "clock_jump", node.me, f" by {jump:.0f} ms, its time of day by {wall_jump:.0f} ms"
+        )
 
     def _starve(self, serial: int, dice: random.Random) -> None:
         """Let the application around the engine take every free file descriptor for a while."""
@@ -272,35 +279,32 @@ class Nemesis:
         node = self._any_node(dice)
         if node.under_repair or node.broken or node.engine is None:
             return
-        image = node.disk.durable.copy()
-        durable_in_image = node.durable.copy()
-        peer_in_image = node.me
-        membership_id = node.state.effective.log_id
-        # The image may already contain the effect of writes that were not reported as durable yet,
-        # such as an append or a truncation. The check at the next start needs to know these writes.
-        unreported = tuple(node.unreported)
+        image = _Image(
+            files=node.disk.durable.copy(),
+            durable=node.durable.copy(),
+            unreported=tuple(node.unreported),
+            me=node.me,
+            membership_id=node.state.effective.log_id,
+        )
+        self._simulation.at(300 + dice.random() * 2500, lambda: self._restore_image(serial, node, image))
 
-        def put_back() -> None:
-            lost = node.durable.last.index - durable_in_image.last.index
-            has_same_vote = (
-                node.me == peer_in_image and node.durable.hard_state == durable_in_image.hard_state == node.view.hard_state
-            )
-            has_same_membership = node.engine is not None and node.state.effective.log_id == membership_id
-            if not (has_same_vote and has_same_membership):
-                return
-            if lost <= 0 or self._simulation.chaos.is_over or not self.may_be_put_back(node):
-                return
-            self._simulation.crash(node, power=True, how="stopped")
-            node.disk.visible = image.copy()
-            node.disk.durable = image
-            node.disk.pending.clear()
-            node.hold(SavedDisk(node.disk, durable_in_image, unreported, peer_in_image))
-            self._simulation.note_fault(serial, "rollback", node.me, f" loses {lost} entries")
-            self._returns.begin(node, OLDER_COPY)
-            self._simulation.record(node, Wiped("rolled_back", durable_in_image.last), [])
-            self._simulation.boot(node)
-
-        self._simulation.at(300 + dice.random() * 2500, put_back)
+    def _restore_image(self, serial: int, node: SimNode, image: _Image) -> None:
+        """Restart a node on an older image of its disk, if it loses entries by that and the limits allow it."""
+        simulation = self._simulation
+        lost_entries = node.durable.last.index - image.durable.last.index
+        if not _has_same_vote_and_membership(node, image):
+            return
+        if lost_entries <= 0 or simulation.chaos.is_over or not self.may_be_put_back(node):
+            return
+        simulation.crash(node, power=True, how="stopped")
+        node.disk.visible = image.files.copy()
+        node.disk.durable = image.files
+        node.disk.pending.clear()
+        node.hold(SavedDisk(node.disk, image.durable, image.unreported, image.me))
+        simulation.note_fault(serial, "rollback", node.me, f" loses {lost_entries} entries")
+        self._returns.begin(node, OLDER_COPY)
+        simulation.record(node, Wiped("rolled_back", image.durable.last), [])
+        simulation.boot(node)
 
     def may_be_put_back(self, node: SimNode) -> bool:
         """Return whether the limits allow an older image of this node's disk."""
@@ -309,8 +313,9 @@ class Nemesis:
         leader = self._simulation.leader()
         assert leader is not None
         voters = leader.state.membership.voters()
-        others = [other for other in self._simulation.nodes.values() if other.me in voters and other is not node]
-        return len(others) + 1 == len(voters) and all(other.durable.holds(node.view.last) for other in others)
+        other_voters = [other for other in self._simulation.nodes.values() if other.me in voters and other is not node]
+        every_voter_exists = len(other_voters) + 1 == len(voters)
+        return every_voter_exists and all(other.durable.holds(node.view.last) for other in other_voters)
 
     # -- links -------------------------------------------------------------------------------------
 
@@ -327,7 +332,8 @@ class Nemesis:
         ids = sorted(self._simulation.nodes)
         one = dice.choice(ids)
         others = [other for other in ids if other != one and dice.random() < 0.5]
-        self._cut(serial, dice, "partial_partition", both_ways(one, others[: max(1, len(ids) - 2)]))
+        others_max = max(1, len(ids) - 2)  # with three or more nodes, at least one still reaches both sides
+        self._cut(serial, dice, "partial_partition", both_ways(one, others[:others_max]))
 
     def _isolate(self, serial: int, dice: random.Random) -> None:
         """Isolate one node, or split the cluster in two halves."""
@@ -428,31 +434,34 @@ class Nemesis:
     # -- operators, at bad moments -----------------------------------------------------------------
 
     def _rejoin(self, serial: int, dice: random.Random) -> None:
-        """Wipe a follower and let it rejoin.
-
-        Half the time, choose the worst moment: cut off a minority, so that new writes need the follower,
-        and kill the leader once the follower is wiped. The minority then returns without these writes.
-        """
-        simulation = self._simulation
-        leader = simulation.leader()
+        """Wipe a follower and let it rejoin, half the time at the worst moment."""
+        leader = self._simulation.leader()
         node = self._any_node(dice)
-        worst = dice.random() < 0.5
+        at_worst_moment = dice.random() < 0.5
         if leader is None or node.engine is None or node is leader or not self._operators.all_healthy(leader):
             return
         self._simulation.note_fault(serial, "rejoin_planned", node.me)
-        if not worst:
+        if at_worst_moment:
+            self._rejoin_at_worst_moment(node, leader, dice)
+        else:
             self._operators.rejoin(node, leader, lambda: None, dice)
-            return
+
+    def _rejoin_at_worst_moment(self, node: SimNode, leader: SimNode, dice: random.Random) -> None:
+        """Cut off a minority, so that new writes need the follower `node`, and kill the leader once that
+        follower is wiped. The minority then returns without these writes.
+        """
+        simulation = self._simulation
         bystanders = sorted(simulation.nodes.keys() - {leader.me.node_id, node.me.node_id})
-        away = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
-        pairs = {pair for number in away for pair in both_ways(number, simulation.nodes)}
+        largest_minority = (len(simulation.nodes) - 1) // 2
+        minority = dice.sample(bystanders, min(len(bystanders), largest_minority))
+        pairs = {pair for node_id in minority for pair in both_ways(node_id, simulation.nodes)}
         repairs: list[Callable[[], None]] = []
         repair = partial(self._repair_links, repairs)  # has no link to repair until `cut_off` has run
 
         def cut_off() -> None:
             repairs.append(simulation.network.close(pairs))
 
-        def wiped() -> None:
+        def kill_leader() -> None:
             if leader.may_crash:
                 simulation.crash(leader, power=dice.random() < 0.5)
                 simulation.at(dice.random() * 100, repair)
@@ -460,7 +469,7 @@ class Nemesis:
 
         simulation.at(dice.random() * 500, cut_off)
         simulation.at(2500.0, repair)
-        simulation.at(200.0, lambda: self._operators.rejoin(node, leader, wiped, dice))
+        simulation.at(200.0, lambda: self._operators.rejoin(node, leader, kill_leader, dice))
 
     def _lose(self, serial: int, dice: random.Random) -> None:
         """Remove a data directory by hand, without asking the cluster."""
@@ -487,21 +496,23 @@ class Nemesis:
         if leader is None or len(simulation.nodes) == 1:
             return
         others = sorted(simulation.nodes.keys() - {leader.me.node_id})
-        first = dice.choice(others)
+        first_cut_off = dice.choice(others)
         rival = simulation.nodes[dice.choice(others)]
         handed_over = dice.random() < 0.3
-        repairs = [simulation.network.close(both_ways(leader.me.node_id, [first]))]
-        self._simulation.note_fault(serial, "coup", rival.me, " against ", leader.me, f", node {first} is cut off first")
+        repairs = [simulation.network.close(both_ways(leader.me.node_id, [first_cut_off]))]
+        self._simulation.note_fault(
+            serial, "coup", rival.me, " against ", leader.me, f", node {first_cut_off} is cut off first"
+        )
 
-        def cut_off() -> None:
+        def isolate_leader() -> None:
             repairs.append(simulation.network.close(both_ways(leader.me.node_id, others)))
 
         def strike() -> None:
             if handed_over:
                 self._operators.ask(leader, lambda ticket: TransferLeaderRequested(ticket, rival.node_id, 500.0))
-                simulation.at(dice.random() * 15, cut_off)
+                simulation.at(dice.random() * 15, isolate_leader)
             else:
-                cut_off()
+                isolate_leader()
                 self._operators.ask(rival, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=500.0))
             for step in range(40):
                 simulation.at(step * 10.0, lambda: self._clients.write(rival))
@@ -513,36 +524,62 @@ class Nemesis:
     def _contest(self, serial: int, dice: random.Random) -> None:
         """Test that votes survive a crash.
 
-        Node `one` campaigns while it cannot reach node `other`. Then some node crashes and restarts
-        at once, and `one` campaigns again. Half the time, `other` campaigns too.
+        A candidate campaigns while it cannot reach its rival. Then some node crashes and restarts
+        at once, and the candidate campaigns again. Half the time, the rival campaigns too.
         """
         simulation = self._simulation
         if len(simulation.nodes) == 1:
             return
-        one, other = (simulation.nodes[number] for number in dice.sample(sorted(simulation.nodes), 2))
-        if dice.random() < 0.5 and one.slowness < other.slowness:
-            one, other = other, one
-        struck = self._any_node(dice) if dice.random() < 0.5 else one
-        repair = simulation.network.close(both_ways(one.me.node_id, [other.me.node_id]))
-        self._simulation.note_fault(serial, "contest", one.me, " and ", other.me, ", ", struck.me, " crashes")
+        candidate, rival = (simulation.nodes[node_id] for node_id in dice.sample(sorted(simulation.nodes), 2))
+        if dice.random() < 0.5 and candidate.slowness < rival.slowness:  # give the candidate the slower disk
+            candidate, rival = rival, candidate
+        victim = self._any_node(dice) if dice.random() < 0.5 else candidate
+        repair = simulation.network.close(both_ways(candidate.me.node_id, [rival.me.node_id]))
+        simulation.note_fault(serial, "contest", candidate.me, " and ", rival.me, ", ", victim.me, " crashes")
 
         def elect(node: SimNode) -> None:
             self._operators.ask(node, lambda ticket: ElectRequested(ticket, pre_vote=False, wait_ms=0.0))
 
         def restart_and_elect() -> None:
-            simulation.restart(struck)
-            elect(one)
+            simulation.restart(victim)
+            elect(candidate)
 
-        def strike() -> None:
-            if struck.may_crash:
-                simulation.crash(struck, power=dice.random() < 0.5)
+        def crash_victim() -> None:
+            if victim.may_crash:
+                simulation.crash(victim, power=dice.random() < 0.5)
                 simulation.at(dice.random() * 20, restart_and_elect)
 
-        elect(one)
-        simulation.at(dice.random() * 40, strike)
+        elect(candidate)
+        simulation.at(dice.random() * 40, crash_victim)
         simulation.at(dice.random() * 60, repair)
         if dice.random() < 0.5:
-            simulation.at(dice.random() * 80, lambda: elect(other))
+            simulation.at(dice.random() * 80, lambda: elect(rival))
+
+
+class _Image(NamedTuple):
+    """A node's disk at an earlier moment, with what the simulator knew about the node then.
+
+    Attributes:
+        files: The durable content of the disk.
+        durable: What the log had reported as durable.
+        unreported: The writes that were not reported as durable yet. `files` may already contain their
+            effect, such as an append or a truncation, so the check at the next start needs to know them.
+        membership_id: The entry of the node's effective membership.
+    """
+
+    files: Tree
+    durable: DiskImage
+    unreported: tuple[LogCommand, ...]
+    me: PeerId
+    membership_id: LogId
+
+
+def _has_same_vote_and_membership(node: SimNode, image: _Image) -> bool:
+    """Return whether the node runs with the incarnation, the vote and the membership that it has in `image`."""
+    if node.engine is None or node.me != image.me:
+        return False
+    has_same_vote = node.durable.hard_state == image.durable.hard_state == node.view.hard_state
+    return has_same_vote and node.state.effective.log_id == image.membership_id
 
 
 class _Spot(NamedTuple):
@@ -565,9 +602,10 @@ def _rottable(tree: Tree) -> Iterable[_Spot]:
                 yield _Spot(name, SEGMENT_HEADER_BYTES, seals[-3])
         elif name.endswith(".snap") or name == "identity.json":
             yield _Spot(name, 0, len(content))
-        elif name in {HARD_STATE_NAME, f"{LOG_DIRECTORY}/{MARKS_NAME}"} and content[:SLOT_BYTES] == content[SLOT_BYTES:]:
-            # Both slots hold the same value, so the second can replace the first.
-            yield _Spot(name, 0, len(content[:SLOT_BYTES].rstrip(b"\0")))
+        elif name in {HARD_STATE_NAME, f"{LOG_DIRECTORY}/{MARKS_NAME}"}:
+            first_copy, second_copy = content[:SLOT_BYTES], content[SLOT_BYTES:]
+            if first_copy == second_copy:  # only then can the second copy replace a damaged first one
+                yield _Spot(name, 0, len(first_copy.rstrip(b"\0")))
 
 
 def _seal_offsets(segment: bytes, name: str) -> list[int]:

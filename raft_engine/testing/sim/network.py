@@ -1,6 +1,7 @@
 """The simulated network: which nodes reach each other, and what happens to a message.
-Every direction of every link has its own random stream and serials. So one message more or less on
-a link changes nothing on other links.
+
+Every direction of every link has its own random stream, and numbers its own faults. So one message more
+or less on a link changes nothing on other links.
 """
 
 from __future__ import annotations
@@ -20,7 +21,11 @@ LATE_MS_MAX = 2000.0
 
 @dataclass(slots=True)
 class _Link:
-    """One direction between two nodes."""
+    """One direction between two nodes.
+
+    Attributes:
+        slot: The slot in which `Chaos` numbers the faults of this direction.
+    """
 
     chance: random.Random
     slot: int
@@ -49,21 +54,24 @@ class SimNetwork:
         link = self._link(sender, receiver)
         wire = self.wires.get((sender, receiver))
         delay = link.chance.random() ** 3 * faults.delay_ms_max if wire is None else wire.carry(message, self._clock())
-        if not self._chaos.is_over:
-            roll = link.chance.random()
-            if roll < faults.drop:
-                if self._chaos.strikes(link.slot, "drop", Direction(sender, receiver)):
-                    return
-            elif roll < faults.drop + faults.double:
-                again = link.chance.random() * 2 * faults.delay_ms_max
-                if self._chaos.strikes(link.slot, "duplicate", Direction(sender, receiver)):
-                    self._at(again, arrive)
-            elif roll < faults.drop + faults.double + faults.late:
-                late = link.chance.random() ** 2 * LATE_MS_MAX
-                if self._chaos.strikes(link.slot, "reorder", Direction(sender, receiver), f", {late:.0f} ms later"):
-                    delay += late
-            if self._clock() < link.slow_until:
-                delay = 5 * delay + faults.delay_ms_max
+        if self._chaos.is_over:
+            self._at(delay, arrive)
+            return
+        # One roll chooses at most one fault. It happens unless the schedule leaves it out (`Chaos.strikes`).
+        roll = link.chance.random()
+        if roll < faults.drop:
+            if self._chaos.strikes(link.slot, "drop", Direction(sender, receiver)):
+                return
+        elif roll < faults.drop + faults.double:
+            duplicate_delay = link.chance.random() * 2 * faults.delay_ms_max
+            if self._chaos.strikes(link.slot, "duplicate", Direction(sender, receiver)):
+                self._at(duplicate_delay, arrive)
+        elif roll < faults.drop + faults.double + faults.late:
+            extra_delay = link.chance.random() ** 2 * LATE_MS_MAX
+            if self._chaos.strikes(link.slot, "reorder", Direction(sender, receiver), f", {extra_delay:.0f} ms later"):
+                delay += extra_delay
+        if self._clock() < link.slow_until:
+            delay = 5 * delay + faults.delay_ms_max
         self._at(delay, arrive)
 
     def close(self, pairs: Iterable[tuple[NodeId, NodeId]]) -> Callable[[], None]:

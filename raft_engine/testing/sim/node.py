@@ -228,8 +228,8 @@ class SimNode:
         self.under_repair = False
         """An operator is working on the node, so nothing else starts it."""
         self.paused_until = 0.0
-        self.slow_until = 0.0
-        self.drops_large_until = self.stalled_until = 0.0
+        self.slow_until = 0.0  # the disk is slow until then; see `disk_delay`
+        self.drops_large_until = self.stalled_until = 0.0  # the faults of `sim/stalls`
         self.stall_ms = 0.0
         """How much longer each disk call takes, until `stalled_until`."""
         self.sync_ms = 0.0
@@ -239,16 +239,16 @@ class SimNode:
         self.dice = simulation.chaos.stream(f"node {node_id} clone {clone}" if clone else f"node {node_id}")
         self.rate = 1.0
         """The speed of the machine's monotonic clock, relative to virtual time."""
-        self._clock_since = 0.0
-        self._clock_base = 1000.0
+        self._clock_since = 0.0  # the virtual time at which the monotonic clock was last set
+        self._clock_base = 1000.0  # what the monotonic clock showed then
         self.wall_jump_ms = 0.0
         """The error of the machine's wall clock. That clock may go back, but the monotonic clock
         never does.
         """
         self.tickets = Tickets()
         self._dispatcher: Dispatcher | None = None
-        self._last_post_at = 0.0
-        self._die_at_call: int | None = None
+        self._last_post_at = 0.0  # when the latest posted event is due; no later one may overtake it
+        self._die_at_call: int | None = None  # the number of disk calls until the process dies
         self._die_of_power = False
         self._disk_error: int | None = None
         self.open_process()
@@ -371,37 +371,47 @@ class SimNode:
     def lose_power(self, dice: random.Random) -> bool:
         """Cut the power, and keep a random part of the unsynced data. Return whether a write was torn."""
         pending = self.disk.pending
-        mode = dice.random()
-        kept: list[Change] = []  # in one case of ten, nothing is kept
-        torn = False
-        if mode < 0.3:  # the changes reached the disk in order, up to some point
-            kept = pending[: dice.randint(0, len(pending))]
-        elif mode < 0.9:  # each change, and each sector of a write, is kept or lost on its own
-            for change in pending:
-                if isinstance(change, Write) and _spans_sectors(change):
-                    sectors = list(_sectors(change))
-                    pieces = [piece for piece in sectors if dice.random() < 0.5]
-                    torn = torn or 0 < len(pieces) < len(sectors)
-                    kept.extend(pieces)
-                elif dice.random() < 0.5:
-                    kept.append(change)
+        roll = dice.random()
+        if roll < 0.3:  # the changes reached the disk in order, up to some point
+            self.disk.power_fails(pending[: dice.randint(0, len(pending))])
+            return False
+        if roll < 0.9:
+            return self._lose_power_out_of_order(dice)
+        self.disk.power_fails([])  # no change reached the disk
+        return False
+
+    def _lose_power_out_of_order(self, dice: random.Random) -> bool:
+        """Keep or lose each unsynced change, and each sector of a write, on its own. Return whether a write was torn."""
+        kept: list[Change] = []
+        is_torn = False
+        for change in self.disk.pending:
+            if isinstance(change, Write) and _spans_sectors(change):
+                sectors = list(_sectors(change))
+                kept_sectors = [sector for sector in sectors if dice.random() < 0.5]
+                kept.extend(kept_sectors)
+                if 0 < len(kept_sectors) < len(sectors):
+                    is_torn = True
+            elif dice.random() < 0.5:
+                kept.append(change)
         self.disk.power_fails(kept)
-        return torn
+        return is_torn
 
     def holds_on_disk(self, entry: Entry) -> bool:
         """Return whether the exact bytes of the entry are on the disk, whatever is in memory."""
         tree = self.disk.durable
         data_directory = tree.names[ROOT].get(DATA.name)
-        log_directory = tree.names[data_directory].get(LOG_DIRECTORY) if data_directory is not None else None
+        if data_directory is None:
+            return False
+        log_directory = tree.names[data_directory].get(LOG_DIRECTORY)
         if log_directory is None:
             return False
-        # A segment is named after its first index.
         files = tree.names[log_directory]
-        return any(
-            tree.contents[files[name]].find(entry.record) >= 0
-            for name in sorted(files, reverse=True)
-            if name.endswith(".seg") and int(name.removesuffix(".seg")) <= entry.index
-        )
+        segment_names = [name for name in sorted(files, reverse=True) if name.endswith(".seg")]
+        for name in segment_names:
+            first_index = int(name.removesuffix(".seg"))
+            if first_index <= entry.index and tree.contents[files[name]].find(entry.record) >= 0:
+                return True
+        return False
 
     # -- starting ----------------------------------------------------------------------------------
 
@@ -482,12 +492,17 @@ class SimNode:
             self.takes_no_part = self.confirming.is_excluded
         self.broken = ""
         self.tickets = Tickets()
-        threads = _Threads(self)
         self._last_post_at = simulation.now
+        self._dispatcher = self._new_dispatcher(data_dir, restored)
+        self.engine = Engine(simulation.config, self.me, restored, self.dice.random, self.clock())
+        return restored
+
+    def _new_dispatcher(self, data_dir: DataDir, restored: Restored) -> Dispatcher:
+        """Return the real dispatcher and workers, on simulated threads and the simulated network."""
+        threads = _Threads(self)
         cache = EntryCache(restored.last.index, CACHE_BYTES)
-        config = simulation.config
-        self._dispatcher = Dispatcher(
-            config=config,
+        return Dispatcher(
+            config=self.simulation.config,
             log=data_dir.log,
             snapshots=data_dir.snapshots,
             transport=_Transport(self),
@@ -508,8 +523,6 @@ class SimNode:
             post=self.post,
             clock=self.clock,
         )
-        self.engine = Engine(config, self.me, restored, self.dice.random, self.clock())
-        return restored
 
     def _new_machine(self) -> CheckedMachine:
         """Return a state machine, on disk or in memory. The choice depends only on the seed and the
@@ -535,8 +548,10 @@ class SimNode:
     def _check_recovered_log(self, data_dir: DataDir, restored: Restored) -> None:
         """Check that the recovered log holds all that was durable. Then reset `view` and `durable` to it."""
         entries: list[Entry] = []
-        while (after := restored.purged.index + len(entries)) < restored.last.index:
-            entries += data_dir.log.read(LogIndex(after), restored.last.index, 1 << 20)
+        entry_count = restored.last.index - restored.purged.index
+        while len(entries) < entry_count:
+            last_read = LogIndex(restored.purged.index + len(entries))
+            entries += data_dir.log.read(last_read, restored.last.index, 1 << 20)
         data_dir.log.verify()
         recovered = DiskImage(restored.hard_state, restored.purged, entries)
         self.simulation.checks.recovered(self, recovered)
@@ -607,8 +622,8 @@ class SimNode:
         self.simulation.record(self, event, commands)
         if commands:
             self._carry_out(commands)
-        # The commands may have ended the process. A leader restored from memory is exempt from the checks.
-        if self.engine is engine and not self.is_put_back:
+        is_still_running = self.engine is engine  # the commands may have ended the process
+        if is_still_running and not self.is_put_back:  # a leader with an older memory is exempt from the checks
             self.simulation.checks.node(self, engine)
 
     def _fence_and_fail(self, why: str) -> None:
@@ -661,7 +676,8 @@ class SimNode:
         limit = self.simulation.faults.fsync_ms_max * self.slowness
         if self.simulation.now < self.slow_until:
             limit = 10 * limit + 50.0
-        stall_ms = max(0.0, min(self.stall_ms, self.stalled_until - self.simulation.now))
+        until_stall_ends_ms = self.stalled_until - self.simulation.now
+        stall_ms = max(0.0, min(self.stall_ms, until_stall_ends_ms))
         return self.dice.random() * limit + stall_ms
 
 

@@ -31,7 +31,7 @@ from raft_engine.testing.sim.disk import SimDisk
 from raft_engine.testing.sim.node import DATA, ProcessEnds, SimNode, Wiped
 from raft_engine.testing.sim.rejoin_tracking import BLANK, BY_HAND, PLANNED, Returns
 from raft_engine.types.hard_state import HardState
-from raft_engine.types.ids import Ticket
+from raft_engine.types.ids import PeerId, Ticket
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import BarrierOutcome, Outcome, TriggerOutcome
 
@@ -60,12 +60,13 @@ class Operators:
         node.feed(make(node.tickets.open(answered)))
 
     def all_healthy(self, leader: SimNode) -> bool:
-        """Return whether every member has the incarnation that the leader knows, and no node is
-        damaged or under repair.
+        """Return whether no membership change is in progress, every member has the incarnation that the
+        leader knows, and no node is damaged or under repair.
         """
         state = leader.state
         nodes = self._simulation.nodes
-        if state.membership.is_joint or state.effective.log_id.index > state.committed:
+        is_membership_committed = state.effective.log_id.index <= state.committed
+        if state.membership.is_joint or not is_membership_committed:
             return False
         if any(nodes[peer.node_id].me != peer for peer in state.membership.members()):
             return False
@@ -87,7 +88,7 @@ class Operators:
         if node.engine is not None:
             self._simulation.stop(node)
         self._simulation.note("rejoin", f"{node.me} stopped, barrier on {leader.me}")
-        start_number = node.start_number
+        start_number = node.start_number  # changes if the node is started or wiped, which ends this attempt
 
         def give_up() -> None:
             if node.under_repair and node.start_number == start_number:
@@ -159,7 +160,8 @@ class Operators:
         started_ms = dice.random() * 1000
         permitted_ms = dice.random() * 3000
         if is_member:
-            self._returns.begin(node, BLANK if permitted_ms < started_ms else BY_HAND)
+            is_permitted_before_start = permitted_ms < started_ms
+            self._returns.begin(node, BLANK if is_permitted_before_start else BY_HAND)
         simulation.at(started_ms, lambda: simulation.restart(node))
         simulation.at(permitted_ms, self.allow_all)
 
@@ -170,9 +172,10 @@ class Operators:
         leader = self._simulation.leader()
         if leader is None or leader.leading is None:
             return
-        fenced = {peer for peer, progress in leader.leading.progress.items() if progress.mode is Mode.REVERTED}
+        fenced = _fenced_by(leader)
         for peer in sorted(leader.state.membership.members()):
-            if self._simulation.nodes[peer.node_id].me != peer or peer in fenced:
+            has_new_incarnation = self._simulation.nodes[peer.node_id].me != peer
+            if has_new_incarnation or peer in fenced:
                 self.ask(leader, partial(AllowNextRevertRequested, to=peer.node_id, allow=True, ttl_ms=0.0))
 
     # -- members -----------------------------------------------------------------------------------
@@ -183,21 +186,26 @@ class Operators:
             return False
         simulation = self._simulation
         membership = leader.state.membership
-        wanted = frozenset(number for number in sorted(simulation.nodes) if dice.random() < 0.6)
-        wanted = wanted or frozenset({leader.me.node_id})
+        drawn = frozenset(node_id for node_id in sorted(simulation.nodes) if dice.random() < 0.6)
+        voters = drawn or frozenset({leader.me.node_id})
         retain = dice.random() < 0.3
-        missing = [number for number in sorted(wanted) if not membership.names(number)]
-        add = {simulation.nodes[number].me: simulation.addresses[number] for number in missing}
-        simulation.note("change", f"{membership} -> {sorted(wanted)}")
+        newcomers = [node_id for node_id in sorted(voters) if not membership.names(node_id)]
+        learners = {simulation.nodes[node_id].me: simulation.addresses[node_id] for node_id in newcomers}
+        simulation.note("change", f"{membership} -> {sorted(voters)}")
 
-        def promote(outcome: Outcome) -> None:
+        def set_voters() -> None:
+            self.ask(leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, voters=voters, retain=retain))
+
+        def on_learners_added(outcome: Outcome) -> None:
             if isinstance(outcome, TriggerOutcome) and outcome.observed:
-                self.ask(leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, voters=wanted, retain=retain))
+                set_voters()
 
-        if add:
-            self.ask(leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, add_learners=add), promote)
+        if learners:
+            self.ask(
+                leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, add_learners=learners), on_learners_added
+            )
         else:
-            self.ask(leader, lambda ticket: MembershipChangeRequested(ticket, 3000.0, voters=wanted, retain=retain))
+            set_voters()
         return True
 
     # -- repairs -----------------------------------------------------------------------------------
@@ -209,14 +217,16 @@ class Operators:
         look_at_copies()
         leader = simulation.leader()
         if leader is not None:
-            for node in simulation.nodes.values():
-                if node.broken and not node.under_repair and leader.state.membership.is_member(node.me):
-                    self._repair(node, leader)
-            targets = leader.leading.progress.values() if leader.leading is not None else ()
-            if any(progress.mode is Mode.REVERTED for progress in targets) and self._chance.random() < 0.3:
+            self._repair_broken_members(leader)
+            if _fenced_by(leader) and self._chance.random() < 0.3:
                 self.allow_all()
         self._replace_broken_non_members(leader)
         simulation.at(LOOK_EVERY_MS, lambda: self.look(look_at_copies))
+
+    def _repair_broken_members(self, leader: SimNode) -> None:
+        for node in self._simulation.nodes.values():
+            if node.broken and not node.under_repair and leader.state.membership.is_member(node.me):
+                self._repair(node, leader)
 
     def _replace_broken_non_members(self, earlier_leader: SimNode | None) -> None:
         """Give a blank directory to each node that does not start and is not a member, which is safe at any time.
@@ -262,6 +272,14 @@ def _is_healthy(node: SimNode) -> bool:
     is_set_back = node.takes_no_part or node.is_put_back or node.is_outdated
     recovers = node.durable.hard_state.recovery or node.view.hard_state.recovery
     return not (is_damaged or is_set_back or recovers)
+
+
+def _fenced_by(leader: SimNode) -> set[PeerId]:
+    """Return the members that `leader` fences because they came back with fewer entries."""
+    leadership = leader.leading
+    if leadership is None:
+        return set()
+    return {peer for peer, progress in leadership.progress.items() if progress.mode is Mode.REVERTED}
 
 
 def _is_known(leader: SimNode, node: SimNode) -> bool:

@@ -37,6 +37,7 @@ OLD_MS: Final = 100.0
 _TIME_WIDTH: Final = 12
 _TEXT_MIN: Final = 60
 _LANE: Final = 8
+"""The greatest width of a lane, which is the column of one node."""
 _ROLES: Final = {ServerState.LEADER: "L", ServerState.CANDIDATE: "C"}
 _SENT_AWAY: Final = {"answers: not_leader", "answers: no_leader"}
 """The effects of a client's request that was only sent to another node. Such a request gets no row."""
@@ -52,6 +53,7 @@ class Row(NamedTuple):
     """One step of the chart.
 
     Attributes:
+        node: The node at which the step happens, or None for a fault that is not about one message.
         source: The sender, if the step is a message.
         lost: Whether the message was lost.
         roles: One mark for each node, after the step.
@@ -65,6 +67,19 @@ class Row(NamedTuple):
     lost: bool = False
 
 
+class _Standing(NamedTuple):
+    """The facts about a running node whose changes the chart shows.
+
+    Attributes:
+        pre_vote_term: The term for which the node asks for pre-votes, or 0 if it does not.
+    """
+
+    role: ServerState
+    term: int
+    committed: int
+    pre_vote_term: int
+
+
 class Recorder:
     """Watches a run (`Simulation(watch=recorder.watch)`) and keeps its last steps that changed
     something.
@@ -75,8 +90,8 @@ class Recorder:
         self.skipped: deque[float] = deque(maxlen=100_000)
         """The times of the steps that changed nothing."""
         self._roles: dict[NodeId, str] = {}
-        self._previous: dict[NodeId, tuple[object, ...]] = {}
-        """The role, term, commit index and pre-vote term of each running node after its last event."""
+        self._previous: dict[NodeId, _Standing] = {}
+        """The standing of each running node after its last event."""
         self._sent: deque[tuple[object, float, Command]] = deque(maxlen=2000)
         """The `_key`, time and command of each recent message. A key may contain the `id` of the message.
         Keeping the command keeps the message alive, so that no new object gets that id.
@@ -115,38 +130,50 @@ class Recorder:
                 sent = command.message if isinstance(command, SendMessage) else command
                 self._sent.append((_key(source, command.target.node_id, sent), now, command))
 
-    def _note_changes(self, node: SimNode) -> Iterator[str]:
-        """Record the node's role, term and commit index, and yield a text for each change."""
+    def _note_changes(self, node: SimNode) -> list[str]:
+        """Record the node's standing, and return a text for each change since its last event."""
         if node.engine is None:
             self._roles[node.node_id] = _DOWN
             self._previous.pop(node.node_id, None)
-            return
-        state = node.engine.state
-        role = state.server_state()
-        candidate = state.candidate
-        self._roles[node.node_id] = _ROLES.get(role, "|")
-        pre_vote = candidate.term if candidate is not None and candidate.pre_vote else 0
-        current = (role, state.term, state.committed, pre_vote)
-        old_role, old_term, old_committed, old_pre_vote = self._previous.get(node.node_id, current)
+            return []
+        current = _standing_of(node)
+        previous = self._previous.get(node.node_id, current)
+        self._roles[node.node_id] = _ROLES.get(current.role, "|")
         self._previous[node.node_id] = current
-        if role != old_role or state.term != old_term:
-            if role is ServerState.LEADER:
-                yield f"LEADS T{state.term}"
-            elif role is ServerState.CANDIDATE:
-                yield f"stands for election in T{state.term}"
-            elif old_role in {ServerState.LEADER, ServerState.CANDIDATE}:
-                yield f"steps down to T{state.term}"
-            else:
-                yield f"is in T{state.term}"
-        if pre_vote and pre_vote != old_pre_vote:
-            yield f"starts a pre-vote for T{pre_vote}"
-        if state.committed != old_committed:
-            yield f"committed is {state.committed}"
+        return _describe_changes(previous, current)
 
     def _sent_at(self, source: NodeId, target: NodeId, message: Message, now: float) -> float:
         """Return when `message` was sent, or `now` if that is no longer known."""
         wanted = _key(source, target, message)
         return next((at for key, at, _command in self._sent if key == wanted), now)
+
+
+def _standing_of(node: SimNode) -> _Standing:
+    state = node.state
+    candidate = state.candidate
+    pre_vote_term = candidate.term if candidate is not None and candidate.pre_vote else 0
+    return _Standing(state.server_state(), state.term, state.committed, pre_vote_term)
+
+
+def _describe_changes(old: _Standing, new: _Standing) -> list[str]:
+    texts: list[str] = []
+    if new.role != old.role or new.term != old.term:
+        texts.append(_describe_role_and_term(old.role, new))
+    if new.pre_vote_term and new.pre_vote_term != old.pre_vote_term:
+        texts.append(f"starts a pre-vote for T{new.pre_vote_term}")
+    if new.committed != old.committed:
+        texts.append(f"committed is {new.committed}")
+    return texts
+
+
+def _describe_role_and_term(old_role: ServerState, new: _Standing) -> str:
+    if new.role is ServerState.LEADER:
+        return f"LEADS T{new.term}"
+    if new.role is ServerState.CANDIDATE:
+        return f"stands for election in T{new.term}"
+    if old_role in {ServerState.LEADER, ServerState.CANDIDATE}:
+        return f"steps down to T{new.term}"
+    return f"is in T{new.term}"
 
 
 def _key(source: NodeId, target: NodeId, sent: Message | ReplicateEntries) -> object:
@@ -178,10 +205,12 @@ def chart(recorder: Recorder, nodes: Iterable[NodeId], happened: Iterable[Happen
     since = steps[0].at_ms
     faults = [_row_of(fault, steps) for fault in happened if fault.at >= since]
     rows = sorted([*steps, *faults], key=lambda row: row.at_ms)
-    lane = max(3, min(_LANE, (width - _TIME_WIDTH - _TEXT_MIN) // len(ids)))
-    lines = [f"{'at ms':>10}  " + "".join(f"{node_id:<{lane}}" for node_id in ids).rstrip()]
+    room_for_lanes = width - _TIME_WIDTH - _TEXT_MIN
+    lane_width = max(3, min(_LANE, room_for_lanes // len(ids)))
+    lane_titles = "".join(f"{node_id:<{lane_width}}" for node_id in ids).rstrip()
+    lines = [f"{'at ms':>10}  {lane_titles}"]
     for row in rows:
-        lines += _lines(row, ids, lane, width)
+        lines += _lines(row, ids, lane_width, width)
     skipped = sum(at >= since for at in recorder.skipped)
     lines.append(f"({skipped} steps that changed nothing are left out: ticks, heartbeats, answers)")
     return "\n".join(lines)
@@ -198,10 +227,10 @@ def _row_of(fault: Happened, steps: Sequence[Row]) -> Row:
             return Row(fault.at, None, f"fault: {event_text.fault(fault)}", roles)
 
 
-def _lines(row: Row, ids: Sequence[NodeId], lane: int, width: int) -> Iterator[str]:
+def _lines(row: Row, ids: Sequence[NodeId], lane_width: int, width: int) -> Iterator[str]:
     """Yield the lines of a row. If its text is wrapped, the further lines show only the marks of the nodes."""
-    lanes = _lanes(row, ids, lane)
-    marks = _lanes(row._replace(node=None), ids, lane)
+    lanes = _lanes(row, ids, lane_width)
+    marks = _lanes(row._replace(node=None), ids, lane_width)  # a row without a node has no arrow or star
     pieces = textwrap.wrap(row.text, width - _TIME_WIDTH - len(lanes))
     yield f"{row.at_ms:10.1f}  {lanes}{pieces[0]}"
     for piece in pieces[1:]:
@@ -213,31 +242,30 @@ def _is_news(event: Notice, cause: str, effects: list[str]) -> bool:
     if isinstance(event, LogIoFlushed):
         return bool(effects)
     if isinstance(event, ClientWritesRequested | ReadsRequested):
-        return not set(effects) <= _SENT_AWAY
+        return any(effect not in _SENT_AWAY for effect in effects)
     return bool(effects or cause)
 
 
-def _lanes(row: Row, ids: Sequence[NodeId], lane: int) -> str:
+def _lanes(row: Row, ids: Sequence[NodeId], lane_width: int) -> str:
     """Draw the columns: a mark for each node, an arrow for a message, a star for any other
     event.
     """
-    cells = [" "] * (lane * len(ids))
+    cells = [" "] * (lane_width * len(ids))
     for number, node_id in enumerate(ids):
-        cells[number * lane] = row.roles.get(node_id, _DOWN)
+        cells[number * lane_width] = row.roles.get(node_id, _DOWN)
     if row.node is None:
         return "".join(cells)
-    target = ids.index(row.node) * lane
+    target_column = ids.index(row.node) * lane_width
     if row.source is None or row.source == row.node:
-        cells[target + 1] = "*"
+        cells[target_column + 1] = "*"
         return "".join(cells)
-    source = ids.index(row.source) * lane
-    low = min(source, target)
-    high = max(source, target)
-    cells[low + 1 : high] = "-" * (high - low - 1)
+    source_column = ids.index(row.source) * lane_width
+    left, right = sorted((source_column, target_column))
+    cells[left + 1 : right] = "-" * (right - left - 1)
     if row.lost:
-        cells[(low + high) // 2] = "x"
-    elif target > source:
-        cells[target - 1] = ">"
+        cells[(left + right) // 2] = "x"
+    elif target_column > source_column:
+        cells[target_column - 1] = ">"
     else:
-        cells[target + 1] = "<"
+        cells[target_column + 1] = "<"
     return "".join(cells)

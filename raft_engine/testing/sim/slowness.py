@@ -1,8 +1,8 @@
 """Disks and links that stay slow, and the checks that the cluster only slows down.
 
 One episode happens at a time, and it lasts until its goal is reached. So the end of the slowness cannot
-hide a cluster that has only waited. Other faults may rightly delay that goal or cause repeated
-messages. In a run that has any, an overdue episode just ends.
+hide a cluster that has only waited. An episode that misses its goal fails the run, unless the run has had
+other kinds of faults. These may rightly delay the goal or cause repeated messages, so the episode then just ends.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ ELECTION_MS: Final = 10_000.0
 ELECTION_WITHOUT_PRE_VOTE_MS: Final = 30_000.0
 """Without pre-votes, each voter may depose a new leader before it has learned to wait."""
 ABSENCE_MS: Final = 3000.0
+"""How long a follower stays down, so that it falls behind."""
 CATCH_UP_MS: Final = 8000.0
 """How long a follower may go without new data while it catches up."""
 BYTES_FACTOR: Final = 1.3
@@ -45,9 +46,10 @@ class Slowness:
         leader = self._simulation.leader()
         if self._is_running or leader is None or not leader.may_crash:
             return
-        followers = [node for node in self._simulation.nodes.values() if node is not leader and node.may_crash]
-        followers = [node for node in followers if leader.state.membership.is_member(node.me)]
-        if not has_quorum(leader.state.membership.configs, {node.me for node in followers}):
+        membership = leader.state.membership
+        others = [node for node in self._simulation.nodes.values() if node is not leader and node.may_crash]
+        followers = [node for node in others if membership.is_member(node.me)]
+        if not has_quorum(membership.configs, {node.me for node in followers}):
             return
         self._is_running = True
         if dice.choice(SLOW_KINDS) == "slow_election":
@@ -59,14 +61,14 @@ class Slowness:
         """Slow down disks and links, and kill the leader."""
         simulation = self._simulation
         latency_ms = dice.choice(LATENCIES_MS)
-        share = dice.choice([0.0, 0.5, 0.5, 1.0])
-        slow = [node for node in simulation.nodes.values() if dice.random() < share]
-        slow_ids = [node.node_id for node in slow]
+        slow_share = dice.choice([0.0, 0.5, 0.5, 1.0])
+        slow_nodes = [node for node in simulation.nodes.values() if dice.random() < slow_share]
+        slow_ids = [node.node_id for node in slow_nodes]
         simulation.note_fault(serial, "slow_election", leader.me, f", links of {latency_ms:.0f} ms, slow disks: ", slow_ids)
-        for node in slow:
+        for node in slow_nodes:
             node.sync_ms = dice.uniform(*SYNC_MS)
-        simulation.network.wires = {way: Wire(latency_ms) for way in permutations(simulation.nodes, 2)}
-        term = leader.state.term
+        simulation.network.wires = {direction: Wire(latency_ms) for direction in permutations(simulation.nodes, 2)}
+        old_term = leader.state.term
         allowed_ms = ELECTION_MS if simulation.config.enable_pre_vote else ELECTION_WITHOUT_PRE_VOTE_MS
         deadline = simulation.now + allowed_ms
         simulation.crash(leader, power=False)
@@ -77,7 +79,7 @@ class Slowness:
                     f"a leader emerges: no new leader has committed an entry within {allowed_ms:.0f} ms"
                 )
                 return True
-            return bool(simulation.committed) and simulation.committed[-1].term > term
+            return bool(simulation.committed) and simulation.committed[-1].term > old_term
 
         self._end_when(is_over, leader)
 
@@ -103,24 +105,27 @@ class Slowness:
         if dice.random() < 0.3:
             follower.sync_ms = dice.uniform(*SYNC_MS)
         simulation.restart(follower)
+        self._watch_catch_up(leader, follower, wire)
+
+    def _watch_catch_up(self, leader: SimNode, follower: SimNode, wire: Wire) -> None:
+        """End the episode when the follower has caught up, the leadership has ended, or a check of `wire` fails."""
+        simulation = self._simulation
         leadership = leader.leading
-        goal = len(simulation.committed)
+        committed_at_start = len(simulation.committed)
 
         def is_over() -> bool:
-            if leadership is None or leader.leading is not leadership or follower.me not in leadership.progress:
+            if leadership is None or leader.leading is not leadership:
                 return True  # without pre-votes, a follower that waits for a request may depose the leader
-            if wire.sent_bytes > BYTES_FACTOR * wire.needed_bytes:
-                self._fail_unless_excused(
-                    f"bytes in proportion: {follower.me} was sent {wire.sent_bytes} bytes for {wire.needed_bytes}"
-                )
+            if follower.me not in leadership.progress:
                 return True
-            if simulation.now > wire.new_data_at + CATCH_UP_MS:
-                self._fail_unless_excused(
-                    f"a follower catches up: {follower.me} has received nothing new for {CATCH_UP_MS:.0f} ms"
-                )
+            violation = _catch_up_violation(follower, wire, simulation.now)
+            if violation is not None:
+                self._fail_unless_excused(violation)
                 return True
             progress = leadership.progress[follower.me]
-            return progress.matching >= goal and progress.snapshot is None and progress.next > leader.state.log.last.index
+            holds_what_it_missed = progress.matching >= committed_at_start
+            is_everything_sent = progress.snapshot is None and progress.next > leader.state.log.last.index
+            return holds_what_it_missed and is_everything_sent
 
         self._end_when(is_over, follower)
 
@@ -140,3 +145,12 @@ class Slowness:
             node.sync_ms = 0.0
         simulation.restart(stopped)
         self._is_running = False
+
+
+def _catch_up_violation(follower: SimNode, wire: Wire, now: float) -> str | None:
+    """Return the guarantee that the traffic on `wire`, from the leader to `follower`, has broken, or None."""
+    if wire.sent_bytes > BYTES_FACTOR * wire.needed_bytes:
+        return f"bytes in proportion: {follower.me} was sent {wire.sent_bytes} bytes for {wire.needed_bytes}"
+    if now > wire.new_data_at + CATCH_UP_MS:
+        return f"a follower catches up: {follower.me} has received nothing new for {CATCH_UP_MS:.0f} ms"
+    return None

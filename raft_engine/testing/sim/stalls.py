@@ -30,26 +30,34 @@ class Stalls:
         self._until = 0.0
 
     def begin(self, serial: int, dice: random.Random) -> None:
+        """Begin a stall, if a node leads, the previous stall has ended, and no link is cut."""
         simulation = self._simulation
-        leader = self._simulation.leader()
+        leader = simulation.leader()
         if leader is None or simulation.now < self._until or simulation.network.cut:
             return
         kind = dice.choice(STALL_KINDS)
-        lasts = min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms  # mostly just longer than the check allows
-        sick = list(simulation.nodes.values())
-        if kind != "all_disks_crawl":
-            sick = [leader if dice.random() < 0.7 else dice.choice(sick)]
-        self._until = simulation.now + lasts
-        simulation.note_fault(serial, kind, [node.node_id for node in sick], f" for {lasts:.0f} ms")
+        lasts_ms = min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms  # mostly just longer than the check allows
+        sick = self._choose_sick_nodes(kind, leader, dice)
+        self._until = simulation.now + lasts_ms
+        simulation.note_fault(serial, kind, [node.node_id for node in sick], f" for {lasts_ms:.0f} ms")
         for node in sick:
             if kind == "large_packet_loss":
                 node.drops_large_until = self._until
-            else:
+            elif kind == "disk_hangs":
                 node.stalled_until = self._until
-                node.stall_ms = (
-                    lasts if kind == "disk_hangs" else dice.uniform(0.5, 1.5) * simulation.config.stall_timeout_ms
-                )
+                node.stall_ms = lasts_ms
+            else:  # the disk crawls
+                node.stalled_until = self._until
+                node.stall_ms = dice.uniform(0.5, 1.5) * simulation.config.stall_timeout_ms
         self._check(sick, len(self._clients.acknowledged), simulation.now)
+
+    def _choose_sick_nodes(self, kind: str, leader: SimNode, dice: random.Random) -> list[SimNode]:
+        nodes = list(self._simulation.nodes.values())
+        if kind == "all_disks_crawl":
+            return nodes
+        if dice.random() < 0.7:
+            return [leader]
+        return [dice.choice(nodes)]
 
     def _check(self, sick: list[SimNode], acknowledged: int, since: float) -> None:
         """Until the fault ends, require a write within the allowed time while a healthy majority exists.
@@ -57,14 +65,18 @@ class Stalls:
         The allowed time counts from `since`, when `acknowledged` writes had succeeded.
         """
         simulation = self._simulation
-        healthy = {
-            node.me: node.engine for node in simulation.nodes.values() if node.engine is not None and node not in sick
-        }
-        has_majority = any(has_quorum(engine.state.membership.configs, set(healthy)) for engine in healthy.values())
-        if len(self._clients.acknowledged) > acknowledged or not has_majority or simulation.chaos.is_over:
+        write_is_required = self._has_healthy_majority(sick) and not simulation.chaos.is_over
+        has_new_write = len(self._clients.acknowledged) > acknowledged
+        if has_new_write or not write_is_required:  # the allowed time begins again
             acknowledged = len(self._clients.acknowledged)
             since = simulation.now
         if simulation.now - since > self._allowed_ms:
             simulation.violated(f"progress: no write succeeded for {self._allowed_ms:.0f} ms, despite a healthy majority")
         if simulation.now + CHECK_EVERY_MS < self._until:
             simulation.at(CHECK_EVERY_MS, lambda: self._check(sick, acknowledged, since))
+
+    def _has_healthy_majority(self, sick: list[SimNode]) -> bool:
+        """Return whether the nodes that run and are not sick form a quorum, in the membership of any of them."""
+        nodes = self._simulation.nodes.values()
+        healthy = {node.me: node.engine for node in nodes if node.engine is not None and node not in sick}
+        return any(has_quorum(engine.state.membership.configs, set(healthy)) for engine in healthy.values())
