@@ -221,11 +221,18 @@ def _check_kind(name: str, value: object, kind: type) -> None:
     else:
         fits = isinstance(value, kind)
         allowed = "true or false" if kind is bool else "a string"
-    if fits:
-        return
-    if name in _LEAST:
-        allowed += f" from {_LEAST[name]} to {MOST[name][0]}" if name in MOST else f", at least {_LEAST[name]}"
-    raise ConfigError(f"raft.{name} is {_in_toml(value)}; it must be {allowed}")
+    if not fits:
+        raise ConfigError(f"raft.{name} is {_in_toml(value)}; it must be {allowed}{_describe_bounds(name)}")
+
+
+def _describe_bounds(name: str) -> str:
+    """Return the words for a setting's bounds that follow "a number" in a message, or "" if it has no bounds."""
+    if name not in _LEAST:
+        return ""
+    if name in MOST:
+        most, _why = MOST[name]
+        return f" from {_LEAST[name]} to {most}"
+    return f", at least {_LEAST[name]}"
 
 
 def _check_bounds(config: Config) -> None:
@@ -282,7 +289,9 @@ def config_from_mapping(values: Mapping[str, object]) -> Config:
             other. For an unknown key, the message suggests the most similar one.
     """
     for key in values:
-        if key not in Config.__struct_fields__:
-            why = f": {OTHER_NAMES[key]}" if key in OTHER_NAMES else nearest(key, list(Config.__struct_fields__))
-            raise ConfigError(f"raft.{key} is not a setting{why}")
-    return Config(**values)  # type: ignore[arg-type]  # it looks at each value itself
+        if key in Config.__struct_fields__:
+            continue
+        if key in OTHER_NAMES:
+            raise ConfigError(f"raft.{key} is not a setting: {OTHER_NAMES[key]}")
+        raise ConfigError(f"raft.{key} is not a setting{nearest(key, list(Config.__struct_fields__))}")
+    return Config(**values)  # type: ignore[arg-type]  # `Config` checks the type of each value

@@ -20,6 +20,8 @@ _BEGIN: Final = b"-----BEGIN CERTIFICATE-----"
 _END: Final = b"-----END CERTIFICATE-----"
 _REGULAR: Final = re.compile(rb"^%b *\r?\n(?:[A-Za-z0-9+/=]+ *\r?\n)+%b *\r?$" % (_BEGIN, _END), re.MULTILINE)
 """A certificate with the line breaks that OpenSSL needs, and without indentation."""
+_ESCAPED_LINE_END: Final = re.compile(rb"\\[nr]")
+"""A backslash with `n` or `r`, as in a certificate that was copied from a JSON string."""
 _KEY: Final = re.compile(rb"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----\s*$", re.MULTILINE)
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _PKCS_12: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x02\x01\x03", re.DOTALL)
@@ -39,16 +41,17 @@ def certificates_in(data: bytes) -> tuple[bytes, ...]:
     """
     if data.startswith(_UTF_16):
         data = data.decode("utf-16", "replace").encode()
-    found = []
-    for number, block in enumerate(data.split(_BEGIN)[1:], 1):
-        text, end, _ = block.partition(_END)
-        if not end:
+    certificates = []
+    blocks = data.split(_BEGIN)[1:]
+    for number, block in enumerate(blocks, 1):
+        base64_text, end_marker, _ = block.partition(_END)
+        if not end_marker:
             raise ValueError(f"certificate {number} in it is cut off")
         try:
-            found.append(binascii.a2b_base64(re.sub(rb"\\[nr]", b"", text)))
+            certificates.append(binascii.a2b_base64(_ESCAPED_LINE_END.sub(b"", base64_text)))
         except binascii.Error as error:
             raise ValueError(f"certificate {number} in it is damaged: {error}") from error
-    return tuple(found)
+    return tuple(certificates)
 
 
 def is_regular(data: bytes) -> bool:

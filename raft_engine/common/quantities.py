@@ -15,7 +15,11 @@ _UNITS_S: Final = {
     **dict.fromkeys(("w", "week", "weeks"), 604800.0),
 }
 _PART: Final = re.compile(r"(\d{1,12}(?:\.\d{1,9})?)\s*([a-z]*)\s*")
+"""One part of a duration, such as `1.5h`. The groups are the number and the name of its unit, which may be empty."""
+_WHOLE_NUMBER: Final = re.compile(r"[0-9]{1,19}|[0-9]{1,3}(?:_[0-9]{3}){1,6}")
+"""Plain digits, or thousands that are separated by underscores."""
 _GROUPED: Final = re.compile(r"\d{1,3}(?:[., '\u00a0\u202f]\d{3})+")
+"""Thousands that are separated by points, commas, apostrophes or spaces, including no-break spaces."""
 DURATION_HINT: Final = "write 500ms, 30s, 5m, 1h30m, or seconds as a plain number"
 
 
@@ -31,22 +35,33 @@ def seconds(value: str | float) -> float:
         if not 0 <= value < 1e12:
             raise ValueError(f"{value} is not a duration; {DURATION_HINT}")
         return float(value)
-    text = value.strip().lower()
-    total = 0.0
-    at = 0
-    larger_unit = float("inf")
-    while part := _PART.match(text, at):
-        number, name = part.groups()
-        unit = _UNITS_S.get(name)
-        lacks_unit = not name and part[0] != text  # only a number that stands alone means seconds
-        if unit is None or unit >= larger_unit or lacks_unit:
-            break
-        total += float(number) * unit
-        at = part.end()
-        larger_unit = unit
-    if not text or at < len(text):
+    total_s = _sum_of_parts(value.strip().lower())
+    if total_s is None:
         raise ValueError(f"{value!r} is not a duration; {DURATION_HINT}")
-    return total
+    return total_s
+
+
+def _sum_of_parts(text: str) -> float | None:
+    """Return the seconds of a text such as `1h30m`, or None if it is not a duration. The units must decrease."""
+    if not text:
+        return None
+    total_s = 0.0
+    previous_unit_s = float("inf")
+    position = 0
+    while position < len(text):
+        part = _PART.match(text, position)
+        if part is None:
+            return None
+        number, unit_name = part.groups()
+        if not unit_name and part[0] != text:  # only a number that stands alone means seconds
+            return None
+        unit_s = _UNITS_S.get(unit_name)
+        if unit_s is None or unit_s >= previous_unit_s:
+            return None
+        total_s += float(number) * unit_s
+        previous_unit_s = unit_s
+        position = part.end()
+    return total_s
 
 
 def whole_number(text: str) -> int:
@@ -57,7 +72,7 @@ def whole_number(text: str) -> int:
             refused, because their meaning differs between countries.
     """
     written = text.strip()
-    if re.fullmatch(r"[0-9]{1,19}|[0-9]{1,3}(?:_[0-9]{3}){1,6}", written):
+    if _WHOLE_NUMBER.fullmatch(written):
         return int(written)
     if _GROUPED.fullmatch(written):
         raise ValueError(f"{text!r} is ambiguous; write {re.sub(r'[^0-9]', '', written)} if that is meant")

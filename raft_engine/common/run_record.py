@@ -42,9 +42,9 @@ class RunProgress(msgspec.Struct):
             case "step_done":
                 self.done.append(step)
             case "undo_done" if step in self.begun:
-                later = self.begun[self.begun.index(step) :]  # later steps no longer count either
-                self.begun = [name for name in self.begun if name not in later]
-                self.done = [name for name in self.done if name not in later]
+                undone = self.begun[self.begun.index(step) :]  # this step, and those that began after it
+                self.begun = [name for name in self.begun if name not in undone]
+                self.done = [name for name in self.done if name not in undone]
             case "undoing":
                 self.undoing = True
             case "no_way_back":
@@ -121,9 +121,7 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
         stage = self.stage
         if stage is None or stage.cluster_id != cluster_id or not stage.titles:
             return None
-        begun_numbers = [number for number, name in enumerate(stage.titles, 1) if name in stage.progress.begun]
-        step = max(begun_numbers, default=1)
-        title = list(stage.titles.values())[step - 1]
+        step, title = _latest_step(stage)
         running = self.left_s(now) > 0
         operator = f"{self.operator}@{self.host}"
         if not running:
@@ -142,6 +140,14 @@ class Holder(msgspec.Struct, frozen=True, kw_only=True):
             text=f"{stage.what} {state} ({operator}, step {step} of {len(stage.titles)}: {title})"[:_TEXT_MAX],
             command=stage.command[:_TEXT_MAX],
         )
+
+
+def _latest_step(stage: Stage) -> tuple[int, str]:
+    """Return the number, from 1, and the title of the last step that has begun, or of the first step if none has."""
+    begun_numbers = [number for number, name in enumerate(stage.titles, 1) if name in stage.progress.begun]
+    step = max(begun_numbers, default=1)
+    titles = list(stage.titles.values())
+    return step, titles[step - 1]
 
 
 _decode = msgspec.json.Decoder(Holder).decode

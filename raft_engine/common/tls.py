@@ -119,9 +119,7 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
         if problem := why_no_key(key, _content(key)):
             why, hint = problem
             raise TlsFileError(f"{key} {why}", hint)
-        # This side's own certificate must come first. It is the one that has signed no other in the file.
-        # The sort is stable, so a file that already begins with such a certificate stays as it is.
-        ordered = tuple(sorted(chain, key=lambda one: _has_signed_another(one, chain)))
+        ordered = _with_leaf_first(chain)
         if ordered[0] != chain[0]:
             chain = ordered
             irregular.add(cert)
@@ -129,6 +127,14 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
         raise TlsFileError(f"{key} is a key without a certificate", "also name the certificate file")
     authorities = _certificates(ca, irregular) if ca is not None else ()
     return Credentials(cert, key, ca, chain, authorities, frozenset(irregular))
+
+
+def _with_leaf_first(chain: tuple[Certificate, ...]) -> tuple[Certificate, ...]:
+    """Return the chain with this side's own certificate first. That is the one that has signed no other in the chain.
+
+    The sort is stable, so a chain that already begins with such a certificate keeps it in front.
+    """
+    return tuple(sorted(chain, key=lambda one: _has_signed_another(one, chain)))
 
 
 def _has_signed_another(one: Certificate, chain: tuple[Certificate, ...]) -> bool:
@@ -256,25 +262,36 @@ def _prepare(context: ssl.SSLContext, own: Credentials, least: ssl.TLSVersion, *
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     if accept_expired:
         context.verify_flags |= NO_CHECK_TIME
+    _load_authorities(context, own)
+    _load_certificate_and_key(context, own)
+
+
+def _load_authorities(context: ssl.SSLContext, own: Credentials) -> None:
+    if own.ca is None:
+        return
     try:
         if own.ca in own.irregular:
             context.load_verify_locations(cadata=b"".join(one.der for one in own.authorities))
-        elif own.ca is not None:
+        else:
             context.load_verify_locations(own.ca)
     except OSError as error:
         raise TlsFileError(f"{own.ca} cannot be used: {_reason(error)}", "it must hold certificates in PEM form") from error
+
+
+def _load_certificate_and_key(context: ssl.SSLContext, own: Credentials) -> None:
+    if own.cert is None:
+        return
     try:
-        if own.cert is not None:
-            with _regular_chain(own, own.cert) as chain:
-                # Without a password OpenSSL would ask on the terminal.
-                context.load_cert_chain(chain, own.key, password=lambda: "")
+        with _regular_chain(own, own.cert) as chain_file:
+            # Without a password OpenSSL would ask on the terminal.
+            context.load_cert_chain(chain_file, own.key, password=lambda: "")
     except OSError as error:
         if is_about_another_key(error):
             raise TlsFileError(
                 f"{own.key} is not the key of {own.cert}", "use the key that was created with this certificate"
             ) from error
-        both = f"{own.cert} with {own.key}" if own.key != own.cert else str(own.cert)
-        raise TlsFileError(f"{both} cannot be used: {_reason(error)}", "create a new certificate and key") from error
+        files = f"{own.cert} with {own.key}" if own.key != own.cert else str(own.cert)
+        raise TlsFileError(f"{files} cannot be used: {_reason(error)}", "create a new certificate and key") from error
 
 
 @contextlib.contextmanager
@@ -307,6 +324,7 @@ def is_about_another_key(error: OSError) -> bool:
 
 
 def _reason(error: OSError) -> str:
+    """Return OpenSSL's name for an error, such as KEY_VALUES_MISMATCH, or else the text of the error."""
     return str(getattr(error, "reason", None) or error.strerror or error)
 
 
@@ -350,24 +368,24 @@ def explain(
     now = time.time()
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = _OF_VERIFY_CODE.get(error.verify_code, "other")
-        return _distrusted(reason, error.verify_message, other, own or Credentials(), host, theirs, now)
-    name = str(getattr(error, "reason", None) or "")
-    alert = next((reason for end, reason in _OF_ALERT.items() if name.endswith(end)), None)
-    if alert is not None:
-        return _refused(alert, other, own or Credentials(), now)
-    if name == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
+        return _explain_refusal_by_this_side(reason, error.verify_message, other, own or Credentials(), host, theirs, now)
+    openssl_name = str(getattr(error, "reason", None) or "")
+    for alert, reason in _OF_ALERT.items():
+        if openssl_name.endswith(alert):
+            return _refused(reason, other, own or Credentials(), now)
+    if openssl_name == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return Explanation(
             "no_certificate", f"{other} sent no certificate", "give the node a certificate in its tls settings"
         )
-    if name in _NO_TLS:
+    if openssl_name in _NO_TLS:
         return Explanation("plaintext", f"{other} does not use TLS", "use http://, or enable TLS on that node")
-    if name == "UNSUPPORTED_PROTOCOL":
+    if openssl_name == "UNSUPPORTED_PROTOCOL":
         return Explanation("other", f"{other} speaks only versions of TLS that are too old", "upgrade its TLS library")
-    detail = name.lower().replace("_", " ") or str(error) or type(error).__name__
+    detail = openssl_name.lower().replace("_", " ") or str(error) or type(error).__name__
     return Explanation("other", f"{other}: {detail}")
 
 
-def _distrusted(
+def _explain_refusal_by_this_side(
     reason: str, message: str, other: str, own: Credentials, host: str, theirs: Certificate | None, now: float
 ) -> Explanation:
     """Explain why this side refuses the certificate of `other`."""
@@ -379,16 +397,22 @@ def _distrusted(
         case "not_yet_valid":
             return Explanation(reason, _dated(other, own, theirs, now, has_ended=False), "correct the clock that is wrong")
         case "wrong_name":
-            has = f", only {', '.join(theirs.names) or 'nothing'}" if theirs else ""
-            detail = f"the certificate of {other} does not name {host or 'it'}{has}"
+            detail = f"the certificate of {other} does not name {host or 'it'}"
+            if theirs:
+                detail += f", only {', '.join(theirs.names) or 'nothing'}"
             return Explanation(reason, detail, "use a name that the certificate has, or create a certificate with this name")
         case "unknown_authority":
-            issuer = f"{theirs.issuer or 'an unnamed CA'}, which" if theirs else "a CA that"
-            detail = f"the certificate of {other} is from {issuer} is not known here ({_trusted_authorities(own)})"
-            return Explanation(reason, detail, f"add that CA to {own.ca or 'a file, and pass it with --cacert FILE'}")
+            if theirs:
+                origin = f"{theirs.issuer or 'an unnamed CA'}, which is not known here"
+            else:
+                origin = "a CA that is not known here"
+            detail = f"the certificate of {other} is from {origin} ({_trusted_authorities(own)})"
+            ca_file = own.ca or "a file, and pass it with --cacert FILE"
+            return Explanation(reason, detail, f"add that CA to {ca_file}")
         case "wrong_purpose":
-            has = f"; it has {', '.join(theirs.purposes)}" if theirs else ""
-            detail = f"the certificate of {other} is not made for this use (wrong extended key usage){has}"
+            detail = f"the certificate of {other} is not made for this use (wrong extended key usage)"
+            if theirs:
+                detail += f"; it has {', '.join(theirs.purposes)}"
             return Explanation(
                 reason, detail, "a node's certificate needs serverAuth and clientAuth, and a client's needs clientAuth"
             )
@@ -405,14 +429,14 @@ def _dated(other: str, own: Credentials, theirs: Certificate | None, now: float,
     state = "expired" if has_ended else "is not valid yet"
     if theirs is None:
         return f"the certificate of {other}, or one that vouches for it, {state}; {_clock(now)}"
-    path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
-    suspect = path.first_to_end if has_ended else path.last_to_begin
+    trust_path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
+    suspect = trust_path.first_to_end if has_ended else trust_path.last_to_begin
     if suspect.is_valid_at(now):  # then the fault is in an intermediate that only `other` has
-        above = f"the intermediate certificate {path.certificates[-1].issuer} that it sends, or one above that,"
+        above = f"the intermediate certificate {trust_path.certificates[-1].issuer} that it sends, or one above that,"
         return f"the certificate of {other} is valid, but {above} {state}; {_clock(now)}"
     when = f"expired on {utc(suspect.not_after)}" if has_ended else f"is not valid before {utc(suspect.not_before)}"
-    where = f" (in {own.ca})" if suspect is path.authority else ""
-    return f"{path.name_of(suspect)} of {other}{where} {when}; {_clock(now)}"
+    where = f" (in {own.ca})" if suspect is trust_path.authority else ""
+    return f"{trust_path.name_of(suspect)} of {other}{where} {when}; {_clock(now)}"
 
 
 def _clock(now: float) -> str:
@@ -424,34 +448,47 @@ def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanati
 
     If `own` has no certificate, the explanation leaves out the dates, the names and the issuer.
     """
-    path = own.path(now) if own.chain else None
+    trust_path = own.path(now) if own.chain else None
     clock = _clock(now)
-    mine = path.own if path else None
-    named = f"the certificate {own.cert}" if own.cert else "this certificate"
+    subject = f"the certificate {own.cert}" if own.cert else "this certificate"
     match reason:
         case "expired":
-            when = f", valid until {utc(path.first_to_end.not_after)}" if path else ""
-            if path and path.first_to_end is not mine:
-                when += f", when {path.name_of(path.first_to_end)} expires"
-            detail = f"{other} refuses {named} as expired{when}; {clock}"
+            expiry = _describe_expiry(trust_path) if trust_path else ""
+            detail = f"{other} refuses {subject} as expired{expiry}; {clock}"
             hint = "renew it, or correct the clock of that node"
         case "not_yet_valid":  # a client sends the same alert for a name that the certificate lacks
-            names = f", for {', '.join(mine.names) or 'no name'}" if mine else ""
-            when = f", valid from {utc(path.last_to_begin.not_before)} to {utc(path.first_to_end.not_after)}" if path else ""
-            detail = f"{other} refuses {named}{names}{when}; {clock}"
+            names_and_dates = _describe_names_and_dates(trust_path) if trust_path else ""
+            detail = f"{other} refuses {subject}{names_and_dates}; {clock}"
             hint = "check that the other side expects one of these names, and compare the clocks of both machines"
         case "unknown_authority":
-            issuer = f" ({mine.issuer})" if mine else ""
-            detail = f"{other} does not know the CA{issuer} of {named}"
+            issuer = f" ({trust_path.own.issuer})" if trust_path else ""
+            detail = f"{other} does not know the CA{issuer} of {subject}"
             hint = "use a certificate from the CA of that cluster, or add this CA to tls.ca on that node"
         case "wrong_purpose":
-            has = f"; it has {', '.join(mine.purposes)}" if mine else ""
-            detail = f"{other} refuses {named}, which is not made for clients{has}"
+            purposes = f"; it has {', '.join(trust_path.own.purposes)}" if trust_path else ""
+            detail = f"{other} refuses {subject}, which is not made for clients{purposes}"
             hint = "create a certificate with clientAuth"
         case _:
             detail = f"{other} accepts only clients with a certificate"
             hint = "pass a certificate: --cert FILE --key FILE"
     return Explanation(reason, detail, hint, is_refusal=True)
+
+
+def _describe_expiry(trust_path: CertificatePath) -> str:
+    """Return the clause that says when a certificate expires. It names the CA or intermediate if that expires first."""
+    first_to_end = trust_path.first_to_end
+    valid_until = f", valid until {utc(first_to_end.not_after)}"
+    if first_to_end is trust_path.own:
+        return valid_until
+    return f"{valid_until}, when {trust_path.name_of(first_to_end)} expires"
+
+
+def _describe_names_and_dates(trust_path: CertificatePath) -> str:
+    """Return the clause with the names of a certificate, and the period in which its whole path is valid."""
+    names = ", ".join(trust_path.own.names) or "no name"
+    return (
+        f", for {names}, valid from {utc(trust_path.last_to_begin.not_before)} to {utc(trust_path.first_to_end.not_after)}"
+    )
 
 
 def _trusted_authorities(own: Credentials) -> str:

@@ -90,21 +90,23 @@ class ManagementApp:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         assert scope["type"] == "http", scope["type"]
         state: RequestState = scope.setdefault(STATE_KEY, RequestState())  # our own server has added the connection's TLS
-        receive = state.arriving = arriving = Arriving(receive, self.context.bodies)
+        arriving = Arriving(receive, self.context.bodies)  # stands in for `receive` from here on
+        state.arriving = arriving
         self._open.add(scope, send)
         try:
-            state.fields = fields = read_fields(scope["headers"])
+            fields = read_fields(scope["headers"])
+            state.fields = fields
             if fields.x_forwarded_for is not None:
                 self._use_forwarded_address(scope, fields.x_forwarded_for)
             admit_origin(self.context.node.security, self.context.node.tls, fields, is_1_0=scope["http_version"] == "1.0")
             admit_addressee(self.context.node.cluster_id, self.context.node.node_id, fields)
             if self._key_values.takes(scope["raw_path"]):
-                reply = await self._key_values.answer(scope, receive, fields)
+                reply = await self._key_values.answer(scope, arriving, fields)
                 await self.reply(scope, send, reply, self.context.standing())
             else:
                 # With this key, the router raises an exception for an unknown path instead of answering in plain text.
                 scope["app"] = self
-                await self._router(scope, receive, send)
+                await self._router(scope, arriving, send)
         except ClientGoneError:
             return
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 (the last resort: everything has an answer)
@@ -112,7 +114,7 @@ class ManagementApp:
         finally:
             self._open.discard(scope)
             arriving.close()
-            # Break the reference cycle with `receive`, which the garbage collector would have to free.
+            # Break the reference cycle with `arriving`, which the garbage collector would have to free.
             state.arriving = None
 
     async def answer_call(self, plain: PlainCall, scope: Scope, receive: Receive, send: Send) -> None:
@@ -249,8 +251,9 @@ class ManagementApp:
     def _unrouted(self, scope: Scope, error: HTTPException) -> ProblemError:
         """Return the problem for a path or a method that does not exist."""
         if error.status_code == 405:
-            found = [route for route in self._routes if route.matches(scope)[0] is Match.PARTIAL]
-            allowed = sorted({"OPTIONS", *(method for route in found for method in route.methods or ())})
+            routes_of_path = [route for route in self._routes if route.matches(scope)[0] is Match.PARTIAL]
+            methods = {method for route in routes_of_path for method in route.methods or ()}
+            allowed = sorted(methods | {"OPTIONS"})
             detail = f"{scope['method']} is not allowed for this path"
             return ProblemError("method_not_allowed", detail, headers=((b"allow", ", ".join(allowed).encode()),))
         return ProblemError("not_found", "there is no such path", hint="GET /openapi.json lists all paths")
@@ -265,12 +268,20 @@ class ManagementApp:
         if problem.code == RefusalCode.NOT_LEADER and state_of(scope).wants_redirect:
             leader = leader_body(metrics, problem.leader or metrics.leader, self.context.node.tls)
             if leader is not None and leader.management is not None:
-                _redirect(problem, leader.management, scope)
-                if self.context.node.security.tokens:
-                    problem.hint = AFTER_REDIRECT
-        visible = metrics if self.context.knows(scope) else None
-        reply = problem_reply(problem, visible, self.context.node.tls)
+                self._make_redirect(problem, leader.management, scope)
+        visible_metrics = metrics if self.context.knows(scope) else None
+        reply = problem_reply(problem, visible_metrics, self.context.node.tls)
         await self.reply(scope, send, reply, self.context.standing(fresh=True))
+
+    def _make_redirect(self, problem: ProblemError, leader_url: str, scope: Scope) -> None:
+        """Turn a problem into a redirect to the same path and query on the leader."""
+        location = leader_url.rstrip("/").encode() + scope["raw_path"]
+        if scope["query_string"]:
+            location += b"?" + scope["query_string"]
+        problem.status = 307
+        problem.headers = ((b"location", location),)
+        if self.context.node.security.tokens:
+            problem.hint = AFTER_REDIRECT
 
 
 class _EndpointApp:
@@ -308,13 +319,7 @@ class _EndpointApp:
 
     async def _mutate(self, scope: Scope, body: bytes, call: Call, caller: Caller) -> Reply:
         """Decode the body and call the handler, unless the Idempotency-Key shows that the request was answered before."""
-        decoded = decode_json(body, call.fields, self.decoder)
-        expect = read_expectation(call.query)
-        if expect is not None:
-            if decoded.expect is not None:
-                raise malformed("`expect` was given both in the query and in the body", "send it only once")
-            decoded = msgspec.structs.replace(decoded, expect=expect)
-        call = msgspec.structs.replace(call, body=decoded)
+        call = self._with_decoded_body(call, body)
         key = idempotency_key(call.fields)
         if self.endpoint.is_call:
             if key is not None:
@@ -324,14 +329,25 @@ class _EndpointApp:
         if key is None:
             return await self._change(scope, call, caller)
         replays = call.context.replays
-        reply = replays.begin(key, self.endpoint.method.encode(), scope["raw_path"], scope["query_string"], body)
-        if reply is not None:
-            return reply
+        first_reply = replays.begin(key, self.endpoint.method.encode(), scope["raw_path"], scope["query_string"], body)
+        if first_reply is not None:
+            return first_reply
+        reply: Reply | None = None  # stays None if the change fails
         try:
             reply = await self._change(scope, call, caller)
         finally:
             replays.end(key, reply)
         return reply
+
+    def _with_decoded_body(self, call: Call, body: bytes) -> Call:
+        """Return the call with its decoded body. An `expect` in the query is copied into that body."""
+        decoded = decode_json(body, call.fields, self.decoder)
+        expect = read_expectation(call.query)
+        if expect is not None:
+            if decoded.expect is not None:
+                raise malformed("`expect` was given both in the query and in the body", "send it only once")
+            decoded = msgspec.structs.replace(decoded, expect=expect)
+        return msgspec.structs.replace(call, body=decoded)
 
     async def _change(self, scope: Scope, call: Call, caller: Caller) -> Reply:
         if self.endpoint.is_logged(call.body):
@@ -359,16 +375,11 @@ def _leaves_body(scope: Scope) -> bool:
     state = state_of(scope)
     fields = state.fields
     arriving = state.arriving
-    if fields is None or arriving is None or arriving.is_complete or not scope["http_version"].startswith("1"):
+    if fields is None or arriving is None or arriving.is_complete:
+        return False
+    if not scope["http_version"].startswith("1"):  # later versions give each request a stream of its own
         return False
     if fields.expect is not None and not arriving.has_begun:  # without 100 Continue, the body may or may not come
         return True
     # A length with this many digits announces a body that is too large to be worth skipping.
     return len(fields.content_length or b"") >= len(str(JSON_BODY_BYTES_MAX))
-
-
-def _redirect(problem: ProblemError, management: str, scope: Scope) -> None:
-    query: bytes = scope["query_string"]
-    location = management.rstrip("/").encode() + scope["raw_path"] + (b"?" + query if query else b"")
-    problem.status = 307
-    problem.headers = ((b"location", location),)

@@ -17,7 +17,12 @@ from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Fields
 from raft_engine.types.outcomes import RefusalCode
 
-_ELEMENT: Final = re.compile(rb'[ \t,]*(?:(W/)?"([\x21\x23-\x7e\x80-\xff]*)"|([0-9a-f][0-9a-f-]*))[ \t]*(?:,|$)')
+_ELEMENT: Final = re.compile(
+    rb"[ \t,]*"  # blanks and empty elements
+    rb'(?:(W/)?"([\x21\x23-\x7e\x80-\xff]*)"'  # either the mark of a weak tag, if any, and a quoted tag,
+    rb"|([0-9a-f][0-9a-f-]*))"  # or a tag without quotes
+    rb"[ \t]*(?:,|$)"  # the comma, or the end of the list
+)
 """One tag of a list, up to its comma. The groups are the mark of a weak tag, a quoted tag, and a tag without quotes."""
 
 
@@ -40,7 +45,11 @@ class Preconditions(msgspec.Struct, frozen=True):
         differ.
         """
         wanted = self.if_match
-        return wanted is None or (tag is not None and (wanted.is_any or tag in wanted.strong))
+        if wanted is None:
+            return True
+        if tag is None:
+            return False
+        return wanted.is_any or tag in wanted.strong
 
     def none_match(self, tag: bytes | None) -> bool:
         """Return whether If-None-Match accepts the tag."""
@@ -90,11 +99,12 @@ def check_untagged(fields: Fields, method: str) -> None:
     Raises:
         ProblemError: A precondition does not hold. Nothing is changed.
     """
-    wanted = read_preconditions(fields)
-    if wanted is None:
+    preconditions = read_preconditions(fields)
+    if preconditions is None:
         return
-    requires_absence = wanted.if_none_match is not None and wanted.if_none_match.is_any and method not in {"GET", "HEAD"}
-    if requires_absence or not wanted.match(b""):
+    unwanted = preconditions.if_none_match
+    requires_absence = unwanted is not None and unwanted.is_any and method not in {"GET", "HEAD"}
+    if requires_absence or not preconditions.match(b""):
         detail = "this resource has no entity tag"
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, hint="use `expect` for conditions")
 
@@ -115,6 +125,7 @@ def _tags(value: bytes | None, name: str) -> Tags | None:
             weak.add(tag)
         else:
             strong.add(tag)
-    if value[at:].strip(b" \t,") or not (strong or weak):
+    unparsed = value[at:].strip(b" \t,")
+    if unparsed or not (strong or weak):
         raise malformed(f"{name} is neither * nor a list of entity tags", 'send the ETag of a GET, as in "3"')
     return Tags(False, frozenset(strong), frozenset(weak))

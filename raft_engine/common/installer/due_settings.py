@@ -47,10 +47,7 @@ def plan_settings(
         return present, record
     written = _put_settings(request, present, service, changes)
     if present:
-        differences = replaced_settings(request, record, present, report.settings)
-        report.differences += differences
-        report.replaces += map(str, differences)
-        report.changes += [str(one) for one in differences if one.is_pending]
+        _report_replaced_settings(request, record, present, report)
     if "node.toml" in request.files:
         record = replace(record, origins=origins_after(request, record, present, sent))
     elif not record.pending:  # no new settings were sent, and none were waiting
@@ -66,31 +63,55 @@ def _choose_settings(
     Return None if edits on the machine have made its file invalid. That file then stays as it is, and the
     credentials are still installed.
     """
-
-    def why_refused(settings: Settings) -> str:
-        return why_invalid(settings, intended(request, settings), software.built) if software.starts else ""
-
     text = text_of(SETTINGS_FILE)
-    # A request without a node.toml repeats the settings that the machine was sent last.
-    sent = parse_settings(request.files.get("node.toml", "")) or record.pending or record.sent or present
-    if not (text or "node.toml" in request.files):
+    sent = _sent_settings(request, record, present)
+    if not text and "node.toml" not in request.files:
         raise InstallError(f"neither the machine nor {request.cluster}-{request.node}/ has a node.toml; use a new node id")
     wanted = merged(present, sent, record.sent)
     report.settings = wanted
     is_unreadable = bool(text) and not present
-    why = "it is not TOML" if is_unreadable else why_refused(wanted)
-    if why:
-        # The fault is in the request if the sent settings are refused even without the machine's edits.
-        if why_sent_refused := why_refused(sent):
-            raise InstallError(f"the node would not start with these files ({why_sent_refused}); correct them")
-        report.settings = sent | wanted
-        report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why}); correct that file")
-        return None
-    _report_kept_edits(wanted, sent, report)
-    report.revoked += [
-        f"certificate {one}" for one in present.get("tls.refuse", ()) if one not in wanted.get("tls.refuse", ())
-    ]
-    return sent
+    why_wanted_refused = "it is not TOML" if is_unreadable else _why_refused(request, wanted, software)
+    if not why_wanted_refused:
+        _report_kept_edits(wanted, sent, report)
+        _report_readmitted_certificates(present, wanted, report)
+        return sent
+
+    # The fault is in the request if the sent settings are refused even without the machine's edits.
+    if why_sent_refused := _why_refused(request, sent, software):
+        raise InstallError(f"the node would not start with these files ({why_sent_refused}); correct them")
+    report.settings = sent | wanted
+    report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why_wanted_refused}); correct that file")
+    return None
+
+
+def _sent_settings(request: Request, record: Record, present: Settings) -> Settings:
+    """Return the settings that a request asks for.
+
+    A request without a node.toml repeats the settings that the machine was sent last. If the record has none, it
+    asks for the present ones.
+    """
+    in_request = parse_settings(request.files.get("node.toml", ""))
+    return in_request or record.pending or record.sent or present
+
+
+def _why_refused(request: Request, settings: Settings, software: Software) -> str:
+    """Return why the intended software would not start with these settings, or ""."""
+    if not software.starts:  # broken software cannot check any settings
+        return ""
+    return why_invalid(settings, intended(request, settings), software.built)
+
+
+def _report_replaced_settings(request: Request, record: Record, present: Settings, report: Report) -> None:
+    differences = replaced_settings(request, record, present, report.settings)
+    report.differences += differences
+    report.replaces += map(str, differences)
+    report.changes += [str(one) for one in differences if one.is_pending]
+
+
+def _report_readmitted_certificates(present: Settings, wanted: Settings, report: Report) -> None:
+    """Report each certificate that would leave `tls.refuse` as a revoked credential that the request brings back."""
+    still_refused = wanted.get("tls.refuse", ())
+    report.revoked += [f"certificate {one}" for one in present.get("tls.refuse", ()) if one not in still_refused]
 
 
 def _report_kept_edits(wanted: Settings, sent: Settings, report: Report) -> None:
@@ -106,10 +127,11 @@ def _put_settings(request: Request, present: Settings, service: Service, changes
     wanted = report.settings
     old_directory = directory_of(present or wanted)
     new_directory = directory_of(wanted)
+    changes_directory = old_directory != new_directory
     check_move(request, old_directory, new_directory, is_running=service.is_running)
     if why := why_astray(request, new_directory):
         # A `data_dir` that misses the data is an error if this request sets it, and a problem if it is set already.
-        if old_directory != new_directory or not present:
+        if changes_directory or not present:
             raise InstallError(why)
         report.problems.append(why)
     if not present:
@@ -119,7 +141,7 @@ def _put_settings(request: Request, present: Settings, service: Service, changes
     gets_all_now = not report.problems and (request.switches or service.is_to_start(request))
     if gets_all_now:
         written = wanted
-        if old_directory != new_directory and not service.is_new:
+        if changes_directory and not service.is_new:
             put_access(new_directory, changes)
     else:
         written = _without_restart(request, present, wanted)
@@ -137,11 +159,15 @@ def _without_restart(request: Request, present: Settings, wanted: Settings) -> S
     refused certificate is locked out at once.
     """
     reloaded = {name: wanted.get(name) for name in differing(present, wanted) if name.startswith(RELOADED)}
-    mixed = overlaid(present, reloaded)
+    with_reloaded = overlaid(present, reloaded)
     environment = current_environment()
-    if reloaded and environment and why_invalid(mixed, intended(request, mixed), environment):
-        return overlaid(present, {"tls.refuse": wanted.get("tls.refuse")}) if "tls.cert" in present else present
-    return mixed
+    if not reloaded or not environment:
+        return with_reloaded
+    if not why_invalid(with_reloaded, intended(request, with_reloaded), environment):
+        return with_reloaded
+    if "tls.cert" not in present:  # without TLS, there is no certificate to lock out
+        return present
+    return overlaid(present, {"tls.refuse": wanted.get("tls.refuse")})
 
 
 def _with_sent(record: Record, sent: Settings, written: Settings, wanted: Settings) -> Record:

@@ -100,8 +100,10 @@ def _check_approved(request: Request, report: Report) -> None:
 
 def _sync(report: Report) -> None:
     """Flush what useradd, chown and systemctl have written, also in an earlier call that was killed."""
-    data = [directory_of(report.settings)] if report.starts else []
-    run("sync", "--file-system", *filter(Path.exists, [ETC.parent, UNITS, *data]))
+    directories = [ETC.parent, UNITS]
+    if report.starts:
+        directories.append(directory_of(report.settings))
+    run("sync", "--file-system", *filter(Path.exists, directories))
 
 
 def _current_record(request: Request, service: Service) -> Record:
@@ -161,9 +163,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
     needing_restart = [name for name in changed_values if not name.startswith(RELOADED)]
     if needing_restart or (will_switch and is_upgrade):
-        # The running process becomes outdated. Remember which process that is, and what a rollback would put back.
-        previous = previous_of(record, present, needing_restart) if request.keeps_previous and present else None
-        record_after = replace(record_after, outdated=service.invocation, previous=previous)
+        record_after = _with_restart_due(request, record_after, service, present, needing_restart)
     report.needs_restart = _needs_restart(service, report, outdated_invocation=record_after.outdated, is_upgrade=is_upgrade)
 
     record_after = replace(record_after, credentials=credentials_after, is_complete=True)
@@ -173,6 +173,18 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     _put_service(request, record_after, service, changes, may_run=may_run)
     put_timers(request, changes)
     return changes
+
+
+def _with_restart_due(
+    request: Request, record: Record, service: Service, present: Settings, needing_restart: list[str]
+) -> Record:
+    """Return the record that marks the running process as outdated, and says what a rollback would put back.
+
+    `needing_restart` names the changed settings that take effect only at a restart.
+    """
+    if not request.keeps_previous or not present:
+        return replace(record, outdated=service.invocation, previous=None)
+    return replace(record, outdated=service.invocation, previous=previous_of(record, present, needing_restart))
 
 
 def _needs_restart(service: Service, report: Report, *, outdated_invocation: str, is_upgrade: bool) -> bool:
@@ -252,15 +264,16 @@ def _report_version(request: Request, software: Software, report: Report, *, wil
         InstallError: The new version may be an earlier one, and cannot read the node's data. This is checked in a
             dry run, and again when the software is switched.
     """
-    present = current_environment()
-    difference = of_version(version_in(present), report.version)
-    may_be_earlier = difference.is_downgrade or (present is not None and difference.old is None)
-    must_check_data = may_be_earlier and report.has_data and (will_switch or request.dry_run)
+    old_environment = current_environment()
+    difference = of_version(version_in(old_environment), report.version)
+    is_old_version_unknown = old_environment is not None and difference.old is None
+    may_be_downgrade = difference.is_downgrade or is_old_version_unknown
+    must_check_data = may_be_downgrade and report.has_data and (will_switch or request.dry_run)
     if must_check_data and (why := why_unreadable(software.built, directory_of(report.settings))):
         raise InstallError(f"{why}; install a version that reads this format, or restore a backup on empty nodes")
     report.differences.append(difference)
-    if present:
-        report.replaces.append(f"replace the software in {present}")
+    if old_environment:
+        report.replaces.append(f"replace the software in {old_environment}")
     if will_switch:
         report.changes.append(str(difference))
     else:

@@ -27,12 +27,7 @@ def disable(request: Request, service: Service) -> Report:
         raise InstallError(f"{SETTINGS_FILE} does not say which node the service runs")
     if not _has_node(request, settings):
         return changes.report
-    for name, timer in TIMERS.items():
-        unit = timer.unit.format(settings["cluster"])
-        if (ETC / timer.token).exists():
-            changes.report.timers[name] = digest_of_token(timer)
-        if property_of(unit, "UnitFileState") == "enabled":
-            changes.add(f"disable {unit}", partial(run, "systemctl", "disable", "--now", unit))
+    _disable_timers(settings, changes)
     if not service.is_new:
         calls = [partial(run, "systemctl", verb, SERVICE_UNIT) for verb in ("stop", "disable")]
         changes.add(f"stop and disable {SERVICE_UNIT}", *calls)
@@ -41,15 +36,29 @@ def disable(request: Request, service: Service) -> Report:
     return changes.report
 
 
+def _disable_timers(settings: Settings, changes: Changes) -> None:
+    """Add the changes that disable the timers, and report the hash of each timer's token that the machine has."""
+    for name, timer in TIMERS.items():
+        unit = timer.unit.format(settings["cluster"])
+        if (ETC / timer.token).exists():
+            changes.report.timers[name] = digest_of_token(timer)
+        if property_of(unit, "UnitFileState") == "enabled":
+            changes.add(f"disable {unit}", partial(run, "systemctl", "disable", "--now", unit))
+
+
 def _has_node(request: Request, settings: Settings) -> bool:
     """Return whether the machine has the request's node.
 
     Two clusters may have one name, so the cluster id in the data decides. For a node without data, the CA does.
     """
-    if str(settings.get("cluster")).lower() != request.cluster.lower() or str(settings.get("node_id")) != str(request.node):
+    if str(settings.get("cluster")).lower() != request.cluster.lower():
+        return False
+    if str(settings.get("node_id")) != str(request.node):
         return False
     with suppress(ValueError):  # data_dir is no path
         if cluster_id := identity_in(directory_of(settings)).get("cluster_id"):
             return cluster_id in request.cluster_ids
-    trusted = credentials_in(text_of(ETC / str(settings.get("tls.ca"))))
-    return bool(trusted & credentials_in(request.files["ca.crt"]))
+    ca_file = ETC / str(settings.get("tls.ca"))
+    authorities_here = credentials_in(text_of(ca_file))
+    authorities_of_request = credentials_in(request.files["ca.crt"])
+    return bool(authorities_here & authorities_of_request)

@@ -56,7 +56,8 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
     report = changes.report
     previous = record.previous
     if request.dry_run:
-        report.failure = last_error(previous.changed_at if previous else time.time() - _RECENT_S, record.outdated)
+        since = previous.changed_at if previous else time.time() - _RECENT_S
+        report.failure = last_error(since, record.outdated)
         return report
     if previous is None:
         record.save()  # the caller may have just dropped `previous` from the record
@@ -65,16 +66,23 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
     runs_as_before = service.is_running and service.invocation == record.outdated
     if not runs_as_before:
         run("systemctl", "stop", SERVICE_UNIT)  # a node that systemd restarts could still convert its data
-    values = _put_back(replace(request, files={}), previous, changes)
-    # Saved first, so that the restored values do not count as edits on the machine if this call is killed.
-    replace(record, writing=values, is_complete=False).save()
-    changes.make()
-    run("systemctl", "daemon-reload")
-    sent = overlaid(record.sent, values) if record.sent else {}
-    replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated).save()
+    restored = _put_back(replace(request, files={}), previous, changes)
+    _make_rollback(record, previous, restored, changes)
     if not runs_as_before and not try_to_start():
         report.problems.append("the node still does not start")
     return report
+
+
+def _make_rollback(record: Record, previous: Previous, restored: Settings, changes: Changes) -> None:
+    """Make the changes of a rollback, and save the record before and after them.
+
+    The first record keeps the `restored` values from counting as edits on the machine if this call is killed.
+    """
+    replace(record, writing=restored, is_complete=False).save()
+    changes.make()
+    run("systemctl", "daemon-reload")
+    sent = overlaid(record.sent, restored) if record.sent else {}
+    replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated).save()
 
 
 def _put_back(request: Request, previous: Previous, changes: Changes) -> Settings:
@@ -87,23 +95,34 @@ def _put_back(request: Request, previous: Previous, changes: Changes) -> Setting
     if not present:
         report.problems.append(f"nothing was put back, because {SETTINGS_FILE} is not TOML")
         return {}
-    values = dict(previous.settings)
-    data = directory_of(present)
-    if "data_dir" in values and not is_copy(directory_of(values), of=data):
-        report.problems.append(f"data_dir stays, because only {data} has the node's latest data")
-        del values["data_dir"]
-    settings = overlaid(present, values)
+    restored = _restorable_settings(previous, present, report)
+    settings = overlaid(present, restored)
+    _put_back_software(request, previous, settings, changes)
+    if "data_dir" in restored:
+        put_access(directory_of(settings), changes)
+    put_settings(present, settings, changes)
+    return restored
 
+
+def _restorable_settings(previous: Previous, present: Settings, report: Report) -> Settings:
+    """Return the previous settings. `data_dir` is left out, as a problem, if its directory lacks the latest data."""
+    restorable = dict(previous.settings)
+    present_directory = directory_of(present)
+    if "data_dir" in restorable and not is_copy(directory_of(restorable), of=present_directory):
+        report.problems.append(f"data_dir stays, because only {present_directory} has the node's latest data")
+        del restorable["data_dir"]
+    return restorable
+
+
+def _put_back_software(request: Request, previous: Previous, settings: Settings, changes: Changes) -> None:
+    """Add the switch to the previous software, or report why the new software stays."""
+    report = changes.report
     environment = Path(previous.environment)
     report.version = version_in(environment)
     if environment != current_environment() and (why := _why_unfit(request, previous, settings)):
         report.problems.append(f"the new software stays, because {why}")
     else:
         switch(environment, environment, changes, all_links=True)
-    if "data_dir" in values:
-        put_access(directory_of(settings), changes)
-    put_settings(present, settings, changes)
-    return values
 
 
 def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:

@@ -41,7 +41,10 @@ def present_settings() -> Settings:
 def _flat(table: Mapping[str, Any], prefix: str) -> Settings:
     settings: Settings = {}
     for key, value in table.items():
-        settings |= _flat(value, f"{prefix}{key}.") if isinstance(value, dict) else {prefix + key: value}
+        if isinstance(value, dict):
+            settings |= _flat(value, f"{prefix}{key}.")
+        else:
+            settings[prefix + key] = value
     return settings
 
 
@@ -66,15 +69,22 @@ def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
     no `last_sent`. It keeps all its values, and gets only those `TUNING` settings that it does not set itself.
     If both sides have a list in `tls.refuse`, the lists are joined, so that no refused certificate is admitted again.
     """
-    # Without `last_sent`, every difference from `sent` counts as an edit. The `TUNING` settings are left out of
-    # that comparison, so that one which the machine lacks does not count as removed there.
-    base = last_sent or {name: value for name, value in sent.items() if not name.startswith(TUNING)}
-    edits = {name: present.get(name) for name in differing(present, base)} if present else {}
+    edits = _edits_on_machine(present, sent, last_sent)
     refused_here = edits.get("tls.refuse") or []
     refused_by_sender = sent.get("tls.refuse")
     if "tls.refuse" in edits and isinstance(refused_here, list) and isinstance(refused_by_sender, list):
         edits["tls.refuse"] = list(dict.fromkeys(refused_here + refused_by_sender))
     return overlaid(sent, edits)
+
+
+def _edits_on_machine(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
+    """Return the value of each setting that was edited on the machine, with None for one that was removed there."""
+    if not present:
+        return {}
+    # Without `last_sent`, every difference from `sent` counts as an edit. The `TUNING` settings are left out of
+    # that comparison, so that one which the machine lacks does not count as removed there.
+    unedited = last_sent or {name: value for name, value in sent.items() if not name.startswith(TUNING)}
+    return {name: present.get(name) for name in differing(present, unedited)}
 
 
 def with_settings(text: str, settings: Settings) -> str:
@@ -91,7 +101,8 @@ def with_settings(text: str, settings: Settings) -> str:
             table[key] = settings[name]
         else:
             del table[key]
-    for section in [name for name, value in document.items() if value == {}]:
+    empty_sections = [name for name, value in document.items() if value == {}]
+    for section in empty_sections:
         del document[section]
     return tomlkit.dumps(document)
 
@@ -107,9 +118,11 @@ def why_invalid(settings: Settings, credentials: Mapping[str, str], environment:
     """Return why the version in `environment` would not start, or "". `credentials` has the text of each setting's file."""
     with tempfile.TemporaryDirectory(prefix="raft-", dir=ROOT / "run") as directory:
         # In the trial directory, each credential is a file that is named after its setting.
-        trial = settings | {name: name for name in credentials if name in settings} | {"data_dir": "data"}
+        credential_paths = {name: name for name in credentials if name in settings}
+        trial = settings | credential_paths | {"data_dir": "data"}
         lines = [f"{name} = {json.dumps(value, default=str, ensure_ascii=False)}\n" for name, value in trial.items()]
-        for name, text in {**credentials, "node.toml": "".join(lines)}.items():
+        files = {**credentials, "node.toml": "".join(lines)}
+        for name, text in files.items():
             Path(directory, name).touch(0o600)
             Path(directory, name).write_text(text, "utf-8")
         try:  # with a relative path, the error does not name this temporary directory

@@ -104,11 +104,12 @@ def _places(request: Request) -> list[Path]:
 
 def _installed(request: Request, working: Path | None) -> Software | None:
     """Return the requested software if it is there and starts. `working` is the current environment, if that starts."""
-    if working and (not request.environment or working in [place.resolve() for place in _places(request)]):
+    if not request.environment:  # the request keeps the current software
+        return Software(working, working) if working else None
+    if working and working in [place.resolve() for place in _places(request)]:
         return Software(working, working)
-    if not request.environment:
-        return None
     for place in _places(request):
+        # A build from wheels leaves the file `complete` when it has finished.
         is_there = (place / "complete").exists() if request.wheels else place.exists()
         if is_there and not why_broken(place):
             return Software(place, place)
@@ -161,14 +162,9 @@ def _build(environment: Path, request: Request) -> None:
     wheels.mkdir()
     for name, content in request.wheels.items():
         (wheels / name).write_bytes(base64.b64decode(content))
-    options = ["--no-compile"] if request.dry_run else []
-    options += ["--no-cache-dir", "--disable-pip-version-check", "--retries=1"]
-    if len(request.wheels) > 1:
-        source = ["--no-index", f"--find-links={wheels}", "raftctl"]
-    else:  # a single wheel gets its dependencies from a package index
-        source = [str(wheel) for wheel in wheels.iterdir()]
+    arguments = _pip_arguments(request, wheels)
     try:
-        run(environment / "bin/python", "-I", pip / "pip", "install", *options, *source)
+        run(environment / "bin/python", "-I", pip / "pip", "install", *arguments)
     except InstallError as error:
         raise InstallError(
             f"the package cannot be installed ({error}); pass a directory with the wheels of the package and its "
@@ -180,6 +176,16 @@ def _build(environment: Path, request: Request) -> None:
     if not request.dry_run:
         run("sync", "--file-system", environment)
         (environment / "complete").touch()
+
+
+def _pip_arguments(request: Request, wheels: Path) -> list[str]:
+    """Return the arguments of `pip install` for the request's wheels, which are in the directory `wheels`."""
+    options = ["--no-compile"] if request.dry_run else []
+    options += ["--no-cache-dir", "--disable-pip-version-check", "--retries=1"]
+    if len(request.wheels) > 1:
+        return [*options, "--no-index", f"--find-links={wheels}", "raftctl"]
+    # A single wheel gets its dependencies from a package index.
+    return options + [str(wheel) for wheel in wheels.iterdir()]
 
 
 def require_space(path: Path, needed: int) -> None:
@@ -197,15 +203,26 @@ def switch(wanted: Path, built: Path, changes: Changes, *, all_links: bool = Fal
     With `all_links`, the other links are checked too, because a switch that was killed may have changed only those.
     """
     _put_units(wanted, built, changes)
-    links = {}
-    if (OPT / "raft").is_symlink() or not (OPT / "raft").exists():
-        links[OPT / "raft"] = wanted.resolve()
-    for name in ("raftctl", "raft-engine"):
-        links[_BIN / name] = wanted.resolve() / "bin" / name
-    is_half_done = all_links and any(path.is_symlink() and path.resolve() != to.resolve() for path, to in links.items())
+    links = _links_to(wanted)
+    is_half_done = all_links and any(_leads_elsewhere(path, target) for path, target in links.items())
     if is_half_done or current_environment() != wanted.resolve():
-        linking = [partial(link, path, to) for path, to in links.items()]
+        linking = [partial(link, path, target) for path, target in links.items()]
         changes.add(f"link {_BIN} to version {changes.report.version}", *linking)
+
+
+def _links_to(environment: Path) -> dict[Path, Path]:
+    """Return the path and the target of each link that selects an environment, in the order in which they are changed."""
+    links = {}
+    alias = OPT / "raft"
+    if alias.is_symlink() or not alias.exists():  # a real directory of this name stays
+        links[alias] = environment.resolve()
+    for name in ("raftctl", "raft-engine"):
+        links[_BIN / name] = environment.resolve() / "bin" / name
+    return links
+
+
+def _leads_elsewhere(path: Path, target: Path) -> bool:
+    return path.is_symlink() and path.resolve() != target.resolve()
 
 
 def _put_units(wanted: Path, built: Path, changes: Changes) -> None:
@@ -213,8 +230,9 @@ def _put_units(wanted: Path, built: Path, changes: Changes) -> None:
     environments = [built, *OPT.glob("raft*"), current_environment() or built]
     for unit in sorted((built / _SHIPPED_UNITS).iterdir()):
         installed = UNITS / unit.name
-        shipped = {text_of(place / _SHIPPED_UNITS / unit.name) for place in environments}
-        if text_of(installed) in {"", *shipped}:
+        shipped_texts = {text_of(environment / _SHIPPED_UNITS / unit.name) for environment in environments}
+        installed_text = text_of(installed)
+        if not installed_text or installed_text in shipped_texts:
             changes.put(installed, text_of(unit))
         else:
             changes.report.kept.append(f"{installed} differs from {wanted / _SHIPPED_UNITS / unit.name}")

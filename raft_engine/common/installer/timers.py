@@ -35,41 +35,54 @@ def digest_of_token(timer: Timer) -> str:
 
 
 def put_timers(request: Request, changes: Changes) -> None:
-    """Add the changes of the timers. A timer that the request does not name stays enabled or disabled.
-
-    An enabled timer gets a context file if it has none. An existing file gets the request's endpoints, unless the
-    operator has deleted its header to keep their own edits.
-    """
+    """Add the changes of the timers. A timer that the request does not name stays enabled or disabled."""
     report = changes.report
     cluster = report.settings["cluster"]
     if request.timers.get("repairs") and report.version and not supports_repair_timer(report.version):
         raise InstallError("the timer for repairs needs version 0.5 or later; add --package")
     report.backup_drop_ins = sorted(path.name for path in UNITS.glob("raft-backup.service.d/*.conf"))
     for name, timer in TIMERS.items():
-        unit = timer.unit.format(cluster)
-        token = ETC / timer.token
-        context = text_of(ETC / timer.context)
-        is_on = token.exists() and property_of(unit, "UnitFileState") == "enabled"
-        is_wanted = request.timers.get(name, is_on)
-        # The report describes the machine after this call, and a dry run changes nothing.
-        is_on_afterwards = is_on if request.dry_run else is_wanted
-        if is_on_afterwards:
-            report.timers[name] = digest_of_token(timer)
-        if timer.token in request.files:
-            changes.put(token, request.files[timer.token])
-        may_refresh = request.endpoints and context.startswith(_HEADER)
-        if is_wanted and (may_refresh or not context):
-            changes.put(ETC / timer.context, _context_of(timer, report.settings, request.endpoints))
-        if is_wanted != is_on:
-            verb = "enable" if is_wanted else "disable"
-            changes.add(f"{verb} {unit}", partial(run, "systemctl", verb, "--now", unit))
+        _put_timer(request, name, timer, timer.unit.format(cluster), changes)
+
+
+def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Changes) -> None:
+    """Add the changes of one timer: its token, its context file, and whether its unit is enabled."""
+    report = changes.report
+    token_file = ETC / timer.token
+    context_file = ETC / timer.context
+    context_text = text_of(context_file)
+    is_on = token_file.exists() and property_of(unit, "UnitFileState") == "enabled"
+    is_wanted = request.timers.get(name, is_on)
+    # The report describes the machine after this call, and a dry run changes nothing.
+    is_on_afterwards = is_on if request.dry_run else is_wanted
+    if is_on_afterwards:
+        report.timers[name] = digest_of_token(timer)
+
+    if timer.token in request.files:
+        changes.put(token_file, request.files[timer.token])
+    if is_wanted and _should_write_context(context_text, request.endpoints):
+        changes.put(context_file, _context_of(timer, report.settings, request.endpoints))
+    if is_wanted != is_on:
+        verb = "enable" if is_wanted else "disable"
+        changes.add(f"{verb} {unit}", partial(run, "systemctl", verb, "--now", unit))
+
+
+def _should_write_context(present_text: str, endpoints: list[str]) -> bool:
+    """Return whether the context file of an enabled timer is written.
+
+    A missing file is always written. An existing file gets the request's endpoints, unless the operator has deleted
+    its header to keep their own edits.
+    """
+    if not present_text:
+        return True
+    return bool(endpoints) and present_text.startswith(_HEADER)
 
 
 def _context_of(timer: Timer, settings: Settings, endpoints: list[str]) -> str:
     """Return the configuration file of a timer's raftctl. Without `endpoints`, it names this node."""
-    own: Any = settings.get("advertise.management", settings["listen.management"])
+    own_endpoint: Any = settings.get("advertise.management", settings["listen.management"])
     values = {
-        "endpoints": endpoints or [own],
+        "endpoints": endpoints or [own_endpoint],
         "cacert": settings.get("tls.ca"),
         "token-file": timer.token,
     }
