@@ -139,12 +139,7 @@ class Sandbox:
         """
         if sys.platform != "linux":
             raise usage("a local cluster needs Linux", "run this command in a Linux container or virtual machine")
-        if not 1 <= base_port <= 65535 - _RAFT_OFFSET - count:
-            raise usage(f"--base-port {base_port} is out of range", f"choose one below {65535 - _RAFT_OFFSET - count}")
-        nodes = {
-            number: NodeProcess(f"127.0.0.1:{base_port + number - 1}", f"127.0.0.1:{base_port + _RAFT_OFFSET + number - 1}")
-            for number in range(1, count + 1)
-        }
+        nodes = _nodes_at_ports(count, base_port)
         sandbox = cls(directory, State(CLUSTER, nodes, tls))
         sandbox.check_ports(nodes)
         try:
@@ -189,16 +184,16 @@ class Sandbox:
         Raises:
             CtlError: Some files cannot be removed. All other files are removed.
         """
-        state = self.directory / _STATE_FILE
-        left = [failure for path in sorted(self.directory.iterdir()) if path != state for failure in _remove(path)]
-        if not left:
-            state.unlink(missing_ok=True)
-            left = _remove(self.directory)
-        if left:
+        state_file = self.directory / _STATE_FILE
+        failures = _remove_all(path for path in sorted(self.directory.iterdir()) if path != state_file)
+        if not failures:
+            state_file.unlink(missing_ok=True)
+            failures = _remove(self.directory)
+        if failures:
             message = f"the nodes are stopped, but {self.directory} could not be removed completely"
             again = Command("dev down", purge=True, dir=self.directory)
             hint = Advice("check whether something is mounted there, then repeat", again)
-            raise CtlError("config", message, reasons=left, hint=hint)
+            raise CtlError("config", message, reasons=failures, hint=hint)
 
     # -- processes ---------------------------------------------------------------------------------
 
@@ -225,7 +220,7 @@ class Sandbox:
                     start_new_session=True,
                     env=without_secrets(),
                 )
-            node = self.state.nodes[number]
+            node = self.state.nodes[number]  # looked up anew, because `_adopt_process` may have reloaded the state
             node.pid = process.pid
             node.began = _began(process.pid) or 0
         return True
@@ -252,25 +247,27 @@ class Sandbox:
         """Stop the process of a node with SIGTERM, then with SIGKILL. Return whether SIGTERM was enough."""
         if not self.running(number):
             self._adopt_process(number)
-        node = self.state.nodes[number]
+        signalled_pid = self.state.nodes[number].pid
         self._signal_and_wait(number, signal.SIGTERM)
         needed_kill = self._signal_and_wait(number, signal.SIGKILL)
         if self.running(number):
-            raise CtlError("not_observed", f"process {node.pid} of node {number} cannot be stopped")
+            raise CtlError("not_observed", f"process {signalled_pid} of node {number} cannot be stopped")
         with self._editing(number) as saved:
-            if saved.pid == node.pid:  # otherwise the node was started again meanwhile
+            if saved.pid == signalled_pid:  # otherwise the node was started again meanwhile
                 saved.pid = saved.began = 0
         return not needed_kill
 
     def _signal_and_wait(self, number: int, how: signal.Signals) -> bool:
         """Signal a node's process if it is running, and wait a limited time for its exit. Return whether it was running."""
-        again = poll(_STOP_S, every_s=0.05)
+        wait_a_moment = poll(_STOP_S, every_s=0.05)
         was_running = self.running(number)
         if was_running:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.state.nodes[number].pid, how)
-        while self.running(number) and again():
-            pass
+        while self.running(number):
+            has_time_left = wait_a_moment()
+            if not has_time_left:
+                break
         return was_running
 
     def wipe(self, number: int, recover_until: LogId, reason: str, expect_boot: int | None = None) -> str:
@@ -307,16 +304,19 @@ class Sandbox:
         Raises:
             CtlError: A process has exited. The message has the last line of the node's log.
         """
-        for number in self.state.nodes if numbers is None else numbers:
-            if not self.running(number) and not self._adopt_process(number):
-                last_line = self.log_path(number).read_text("utf-8", "replace").strip().rpartition("\n")[2]
-                raise CtlError(
-                    "unreachable", f"node {number} has exited: {last_line}", hint=f"its log is {self.log_path(number)}"
-                )
+        if numbers is None:
+            numbers = self.state.nodes
+        for number in numbers:
+            if self.running(number) or self._adopt_process(number):
+                continue
+            log = self.log_path(number)
+            last_line = log.read_text("utf-8", "replace").strip().rpartition("\n")[2]
+            raise CtlError("unreachable", f"node {number} has exited: {last_line}", hint=f"its log is {log}")
 
     def hung(self, number: int) -> HungProcessError:
         """Return the error for a node whose process was already running, but does not answer."""
-        stop = Command("dev stop", number, dir=None if self.directory == sandbox_path(None) else self.directory)
+        is_default_directory = self.directory == sandbox_path(None)
+        stop = Command("dev stop", number, dir=None if is_default_directory else self.directory)
         hint = Advice("stop it", stop, "then repeat this command", f"its log is {self.log_path(number)}")
         message = f"the process of node {number} is already running, but does not answer"
         return HungProcessError("not_observed", message, hint=hint)
@@ -395,8 +395,9 @@ class Sandbox:
 
     @contextlib.contextmanager
     def _editing(self, number: int) -> Iterator[NodeProcess]:
-        """Yield a node's entry as the state file has it now, and save the entry afterwards. Other commands
-        wait meanwhile.
+        """Reload `self.state` from the state file, yield a node's entry, and save the state afterwards.
+
+        The file is locked meanwhile, so other commands wait.
         """
         path = self.directory / _STATE_FILE
         with exclusive(path):
@@ -408,16 +409,37 @@ class Sandbox:
         replace_file(self.directory / _STATE_FILE, msgspec.json.format(msgspec.json.encode(self.state)))
 
 
+def _nodes_at_ports(count: int, base_port: int) -> dict[int, NodeProcess]:
+    """Return the nodes 1 to `count`, whose management ports follow each other from `base_port` on.
+
+    Raises:
+        CtlError: `usage` if the ports are out of range.
+    """
+    highest_base_port = 65535 - _RAFT_OFFSET - count
+    if not 1 <= base_port <= highest_base_port:
+        raise usage(f"--base-port {base_port} is out of range", f"choose one below {highest_base_port}")
+    nodes = {}
+    for number in range(1, count + 1):
+        port = base_port + number - 1
+        nodes[number] = NodeProcess(management=f"127.0.0.1:{port}", raft=f"127.0.0.1:{port + _RAFT_OFFSET}")
+    return nodes
+
+
 def _began(pid: int) -> int | None:
-    """Return the start time of a process, None if it does not exist or is a zombie. Source:
-    proc(5), fields 3 and 22.
+    """Return the start time of a process, or None if it does not exist, is a zombie or is dead.
+
+    Source: proc(5), fields 3 and 22 of `stat`.
     """
     try:
         with open(f"/proc/{pid}/stat", encoding="latin-1") as file:  # noqa: PTH123 (not a path of ours)
-            fields = file.read().rpartition(")")[2].split()
+            stat = file.read()
     except OSError:
         return None
-    return None if fields[0] in {"Z", "X"} else int(fields[19])
+    # Field 2 is the program's name in parentheses, and may itself contain spaces and parentheses.
+    fields_from_third = stat.rpartition(")")[2].split()
+    if fields_from_third[0] in {"Z", "X"}:
+        return None
+    return int(fields_from_third[22 - 3])
 
 
 def listens(pid: int, port: int) -> bool:
@@ -429,15 +451,17 @@ def listening_sockets(port: int, process: str = "self") -> frozenset[str]:
     """Return the sockets that listen at a port, in the network of a process. Source: proc(5),
     `net/tcp`.
     """
-    found = set()
+    sockets = set()
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
-            for line in Path(f"/proc/{process}/net/{table}").read_text("ascii").splitlines()[1:]:
-                fields = line.split()
+            rows = Path(f"/proc/{process}/net/{table}").read_text("ascii").splitlines()[1:]  # without the titles
+            for row in rows:
+                fields = row.split()
                 _slot, local_address, _remote_address, state = fields[:4]
                 if local_address.endswith(f":{port:04X}") and state == _TCP_LISTEN:
-                    found.add(f"socket:[{fields[9]}]")  # the inode, as the links in /proc/PID/fd name it
-    return frozenset(found)
+                    inode = fields[9]
+                    sockets.add(f"socket:[{inode}]")  # as the links in /proc/PID/fd name it
+    return frozenset(sockets)
 
 
 def has_socket(pid: int, sockets: Container[str]) -> bool:
@@ -456,12 +480,16 @@ def _remove(path: Path) -> list[str]:
         if path.is_symlink() or not path.is_dir():
             path.unlink()
             return []
-        left = [failure for inside in sorted(path.iterdir()) for failure in _remove(inside)]
-        if not left:
+        failures = _remove_all(sorted(path.iterdir()))
+        if not failures:
             path.rmdir()
     except OSError as error:
         return [f"{path}: {error.strerror}"]
-    return left
+    return failures
+
+
+def _remove_all(paths: Iterable[Path]) -> list[str]:
+    return [failure for path in paths for failure in _remove(path)]
 
 
 def _is_free(address: str) -> bool:

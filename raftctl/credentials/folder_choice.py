@@ -39,14 +39,15 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
         CtlError: `other_cluster` if a cluster is named and something shows that the directory belongs to another one.
     """
     flags = settings.flags
+    is_typed = directory is not None
     of_context = folder_beside(_authority(settings))
-    names_cluster = flags.context or flags.endpoint or (directory is None and variable("CONTEXT"))
+    is_cluster_named = flags.context or flags.endpoint or (not is_typed and variable("CONTEXT"))
     path = path_of(str(directory or FOLDER), "--dir", code="usage")
-    if directory is None and of_context is not None and of_context.resolve() != path.resolve():
+    if not is_typed and of_context is not None and of_context.resolve() != path.resolve():
         path = _choose_between(path, of_context, flags, may_be_absent=may_be_absent)
     folder = CertificateFolder(path, dry_run=flags.dry_run)
-    if names_cluster and (folder.files() or folder.tokens_file.exists()):
-        _check_belongs(folder, settings, is_typed=directory is not None)
+    if is_cluster_named and (folder.files() or folder.tokens_file.exists()):
+        _check_belongs(folder, settings, is_typed=is_typed)
     return folder
 
 
@@ -61,7 +62,8 @@ def _choose_between(local: Path, of_context: Path, flags: Flags, *, may_be_absen
     if local.exists():
         warn(f"this command uses ./{local}, but the current cluster has its certificates in {of_context}")
         return local
-    return local if may_be_absent and not flags.confirm else of_context
+    may_be_for_new_cluster = may_be_absent and not flags.confirm
+    return local if may_be_for_new_cluster else of_context
 
 
 def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: bool) -> None:
@@ -71,33 +73,52 @@ def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: b
     the cluster's context. Such a directory is trusted without a warning if it `is_typed` after `--dir`.
     """
     belongs = _belongs(folder, settings)
-    is_unknown = belongs is None
-    if belongs or (is_unknown and is_typed):
+    if belongs:
         return
-    named = f"context {settings.context_name}" if settings.context_name else "these endpoints"
-    hint = "pass that cluster's directory with --dir"
-    why = _sign_of_other_cluster(folder, settings) if is_unknown else "it has another CA"
-    if why:
-        message = f"{folder.path} does not belong to the cluster of {named}: {why}"
-        raise CtlError("other_cluster", message, unchanged=True, hint=hint)
-    warn(f"this command uses {folder.path}, which is not known to belong to the cluster of {named}")
+    if belongs is False:
+        raise _other_cluster_error(folder, _cluster_in_words(settings), "it has another CA")
+    if is_typed:
+        return
+    cluster = _cluster_in_words(settings)
+    if sign := _sign_of_other_cluster(folder, settings):
+        raise _other_cluster_error(folder, cluster, sign)
+    warn(f"this command uses {folder.path}, which is not known to belong to {cluster}")
+
+
+def _cluster_in_words(settings: Settings) -> str:
+    return f"the cluster of context {settings.context_name}" if settings.context_name else "the cluster of these endpoints"
+
+
+def _other_cluster_error(folder: CertificateFolder, cluster: str, why: str) -> CtlError:
+    message = f"{folder.path} does not belong to {cluster}: {why}"
+    return CtlError("other_cluster", message, unchanged=True, hint="pass that cluster's directory with --dir")
 
 
 def _sign_of_other_cluster(folder: CertificateFolder, settings: Settings) -> str:
-    """Return what shows that a directory is for another cluster although no CA can be compared, or ""."""
-    if folder.machines and reported_name(settings):  # `_belongs` has found that this name does not fit the domain
+    """Return what shows that a directory is for another cluster, or "" if nothing does.
+
+    Call this only if `_belongs` has returned None. Then no CA can be compared, and the name that the cluster has
+    reported, if any, does not fit the directory's domain.
+    """
+    if folder.machines and reported_name(settings):
         return f"its machines are for cluster {folder.domain}"
     endpoints: set[object] = set()
     with suppress(CtlError):
         if settings.engine is Engine.ETCD:
             return "that cluster runs etcd"
         endpoints.update(map(host_and_port, settings.endpoints))
+    owner = _owning_context_elsewhere(folder, endpoints)
+    return "" if owner is None else f"it belongs to context {owner}"
+
+
+def _owning_context_elsewhere(folder: CertificateFolder, endpoints: set[object]) -> str | None:
+    """Return the name of a context to which the directory belongs, and which has none of these endpoints."""
     with suppress(CtlError):
         for name in read_config().contexts:
             other = Settings(Flags(context=name))
             if _belongs(folder, other) and endpoints.isdisjoint(map(host_and_port, other.endpoints)):
-                return f"it belongs to context {name}"
-    return ""
+                return name
+    return None
 
 
 def cluster_of(folder: CertificateFolder, settings: Settings) -> str:
@@ -111,8 +132,10 @@ def cluster_of(folder: CertificateFolder, settings: Settings) -> str:
 
 def reported_name(settings: Settings) -> str:
     """Return the name of the cluster that the context has reached, or "" if it has reached none."""
-    known = last_reached(settings.context_name or "") if settings.context_or_none else None
-    return known.name if known else ""
+    if not settings.context_or_none:
+        return ""
+    cluster = last_reached(settings.context_name or "")
+    return cluster.name if cluster else ""
 
 
 def _authority(settings: Settings) -> Path | None:
@@ -122,18 +145,24 @@ def _authority(settings: Settings) -> Path | None:
     the same names as ours, but raftctl must never change them.
     """
     with suppress(CtlError):
-        if settings.engine is not Engine.ETCD:
-            written = settings.context.cacert if settings.context else None
-            return path_of(written, "cacert", config_path().parent) if written else settings.cacert
+        if settings.engine is Engine.ETCD:
+            return None
+        if settings.context and settings.context.cacert:
+            return path_of(settings.context.cacert, "cacert", config_path().parent)
+        return settings.cacert
     return None
 
 
 def has_authority_of(folder: CertificateFolder, settings: Settings) -> bool | None:
     """Return whether a directory has the CA that the settings trust, or None if either has no readable CA."""
     with suppress(CtlError):
-        if (authority := _authority(settings)) is not None:
-            is_beside = authority.parent.resolve() == folder.path.resolve()
-            return is_beside or not {*certificates_in(authority)}.isdisjoint(certificates_in(folder.certificate("ca")))
+        trusted_file = _authority(settings)
+        if trusted_file is None:
+            return None
+        if trusted_file.parent.resolve() == folder.path.resolve():
+            return True
+        trusted = set(certificates_in(trusted_file))
+        return not trusted.isdisjoint(certificates_in(folder.certificate("ca")))
     return None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, host_and_port
@@ -20,8 +20,8 @@ from raftctl.errors import CtlError
 def context_names(folder: CertificateFolder) -> list[str]:
     """Return the possible names of a directory's context: the cluster's name, and a fallback if that name is taken."""
     with suppress(CtlError):
-        place = hashlib.sha256(os.fsencode(folder.path.resolve())).hexdigest()[:6]
-        return [folder.domain, f"{folder.domain[:57]}-{place}"]
+        path_hash = hashlib.sha256(os.fsencode(folder.path.resolve())).hexdigest()[:6]
+        return [folder.domain, f"{folder.domain[:57]}-{path_hash}"]
     return []
 
 
@@ -45,21 +45,32 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
     The machine's directory has its addresses. Without that directory, the host comes from the certificate
     and the port from the context, and the raft port is 0.
     """
-    found: dict[int, Machine] = {}
+    from_directories: dict[int, Machine] = {}
     for directory in folder.machines.values():
         if (machine := machine_in(directory)) is not None:
-            found[machine.node_id] = machine
-    taken = {one.place for one in found.values()}
-    free = [place for place in _endpoints(folder) if place not in taken]
-    without_directory = set(folder.node_ids()) - found.keys()
-    # If several nodes share a host, they get its endpoints in order: the highest id takes the last endpoint.
-    for node_id in sorted(without_directory, reverse=True):
-        hosts = folder.hosts_of(f"node-{node_id}")
-        fitting = [(host, port) for host, port in free if host in hosts]
-        host, port = fitting[-1] if fitting else (hosts[0], MANAGEMENT_PORT)
-        free = [place for place in free if place != (host, port)]
-        found[node_id] = Machine(node_id, f"[{host}]" if ":" in host else host, port, raft_port=0)
-    return dict(sorted(found.items()))
+            from_directories[machine.node_id] = machine
+    machines = from_directories | _machines_without_directory(folder, from_directories)
+    return dict(sorted(machines.items()))
+
+
+def _machines_without_directory(folder: CertificateFolder, from_directories: Mapping[int, Machine]) -> dict[int, Machine]:
+    """Return a machine for each other node, at an endpoint of the context whose host the node's certificate names.
+
+    If several nodes share a host, they get its endpoints in order: the highest id takes the last endpoint. A node
+    for which no endpoint is left gets the first host of its certificate, and the default port.
+    """
+    taken_endpoints = {one.place for one in from_directories.values()}
+    free_endpoints = [endpoint for endpoint in _endpoints(folder) if endpoint not in taken_endpoints]
+    node_ids = set(folder.node_ids()) - from_directories.keys()
+    machines = {}
+    for node_id in sorted(node_ids, reverse=True):
+        certified_hosts = folder.hosts_of(f"node-{node_id}")
+        candidates = [(host, port) for host, port in free_endpoints if host in certified_hosts]
+        host, port = candidates[-1] if candidates else (certified_hosts[0], MANAGEMENT_PORT)
+        free_endpoints = [endpoint for endpoint in free_endpoints if endpoint != (host, port)]
+        host_in_url = f"[{host}]" if ":" in host else host
+        machines[node_id] = Machine(node_id, host_in_url, port, raft_port=0)
+    return machines
 
 
 def machines_in_use(folder: CertificateFolder) -> list[Machine]:
@@ -89,16 +100,17 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
     endpoints = _endpoints(folder)
     if context is None or not endpoints:
         return set()
-    known_places = {one.place for one in machines}
-    if not known_places.issuperset(endpoints):
+    has_endpoint_without_machine = not {one.place for one in machines}.issuperset(endpoints)
+    if has_endpoint_without_machine:
         return set()
     name, _entry = context
     reached = last_reached(name)
-    member_at = reached.nodes if reached else {}
+    member_at_url = reached.nodes if reached else {}
+    unlisted = [one for one in machines if one.place not in endpoints]
     dropped = set()
-    for one in machines:
-        was_member = member_at.get(one.url) == one.node_id
-        if one.place not in endpoints and (was_member or f"node-{one.node_id}" not in folder.machines):
+    for one in unlisted:
+        was_member = member_at_url.get(one.url) == one.node_id
+        if was_member or f"node-{one.node_id}" not in folder.machines:
             dropped.add(one.node_id)
     return dropped
 

@@ -25,8 +25,9 @@ def check_distinct(typed: Sequence[Machine]) -> None:
     addresses = [address for one in typed for address in (one.management, one.raft)]
     ids = [one.node_id for one in typed if one.node_id]
     for one in typed:
-        if twice := next((address for address in (one.management, one.raft) if addresses.count(address) > 1), None):
-            raise usage(f"{twice} is named twice", f"on one machine each node needs its own ports: {one.host}:9102")
+        for address in (one.management, one.raft):
+            if addresses.count(address) > 1:
+                raise usage(f"{address} is named twice", f"on one machine each node needs its own ports: {one.host}:9102")
         if ids.count(one.node_id) > 1:
             raise usage(f"node {one.node_id} is named twice", "every node needs an id of its own")
 
@@ -36,6 +37,9 @@ def numbered(
 ) -> tuple[list[Machine], list[Machine]]:
     """Return the typed machines with their ids, and the earlier machines that are dropped.
 
+    A machine that was typed without an id gets the first of these: the id of the unused machine at the same host
+    and port, unless that id was typed for another machine; the lowest spare id; a new id.
+
     Args:
         typed: The machines of the command line. One that was typed without an id has the `node_id` 0.
         present: The earlier machines, by id.
@@ -43,22 +47,22 @@ def numbered(
     """
     unused = {node_id: one for node_id, one in present.items() if node_id not in members}
     typed_ids = {one.node_id for one in typed if one.node_id}
-    earlier_id_at = {one.place: node_id for node_id, one in unused.items() if node_id not in typed_ids}
-    spare = [] if typed_ids else _spare_ids(typed, unused, is_formed=bool(members))
+    unclaimed_id_at = {one.place: node_id for node_id, one in unused.items() if node_id not in typed_ids}
+    spare_ids = [] if typed_ids else _spare_ids(typed, unused, is_formed=bool(members))
     highest_id = max([0, *present, *members, *typed_ids])
     machines = []
     for one in typed:
         if one.node_id:
             node_id = one.node_id
-        elif earlier_id := earlier_id_at.get(one.place):
+        elif earlier_id := unclaimed_id_at.get(one.place):
             node_id = earlier_id
-        elif spare:
-            node_id = spare.pop(0)
+        elif spare_ids:
+            node_id = spare_ids.pop(0)
         else:
             highest_id += 1
             node_id = highest_id
         machines.append(one._replace(node_id=node_id))
-    return machines, _dropped(unused, machines, spare)
+    return machines, _dropped(unused, machines, spare_ids)
 
 
 def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_formed: bool) -> list[int]:
@@ -71,18 +75,24 @@ def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_fo
     - The cluster is not formed yet, and there are several hosts, exactly as many as unused machines.
     """
     ids_at = {one.place: node_id for node_id, one in unused.items()}
-    kept = {ids_at[one.place] for one in typed if one.place in ids_at}
-    repeats_most = 2 * len(kept) > len(unused)
-    repeats_some_in_full_list = bool(kept) and len(typed) >= len(unused)
+    repeated_ids = {ids_at[one.place] for one in typed if one.place in ids_at}
+    repeats_most = 2 * len(repeated_ids) > len(unused)
+    repeats_some_in_full_list = bool(repeated_ids) and len(typed) >= len(unused)
     is_as_long_as_before = not is_formed and len(typed) > 1 and len(typed) == len(unused)
     if repeats_most or repeats_some_in_full_list or is_as_long_as_before:
-        return sorted(unused.keys() - kept)
+        return sorted(unused.keys() - repeated_ids)
     return []
 
 
-def _dropped(unused: Mapping[int, Machine], machines: Sequence[Machine], spare: Collection[int]) -> list[Machine]:
+def _dropped(unused: Mapping[int, Machine], machines: Sequence[Machine], spare_ids: Collection[int]) -> list[Machine]:
     """Return the earlier machines whose spare id no host has taken, or whose address another node has taken."""
-    ids = {one.node_id for one in machines}
-    addresses = {address for one in machines for address in (one.management, one.raft)}
-    left = [one for node_id, one in unused.items() if node_id not in ids]
-    return [one for one in left if one.node_id in spare or one.management in addresses or one.raft in addresses]
+    taken_ids = {one.node_id for one in machines}
+    taken_addresses = {address for one in machines for address in (one.management, one.raft)}
+    dropped = []
+    for node_id, one in unused.items():
+        if node_id in taken_ids:
+            continue
+        has_lost_address = one.management in taken_addresses or one.raft in taken_addresses
+        if one.node_id in spare_ids or has_lost_address:
+            dropped.append(one)
+    return dropped

@@ -40,10 +40,10 @@ def check_absent(paths: Sequence[Path], hint: Hint) -> None:
     Raises:
         CtlError: `refused` if any file exists. The message names those files.
     """
-    found = [path for path in paths if os.path.lexists(path)]
-    if found:
-        is_one = len(found) == 1
-        message = f"{listed(found)} {'exists' if is_one else 'exist'}; nothing was written"
+    existing = [path for path in paths if os.path.lexists(path)]
+    if existing:
+        verb = "exists" if len(existing) == 1 else "exist"
+        message = f"{listed(existing)} {verb}; nothing was written"
         raise CtlError("refused", message, hint=hint)
 
 
@@ -68,23 +68,32 @@ def write(
     """
     if not replaces:
         check_absent([file.path for file in files], hint)
-    targets = [file._replace(path=_behind_link(file.path)) for file in files]
-    # Two paths may lead to one file. The last contents count.
-    by_real_path = {(os.path.realpath(file.path.parent), file.path.name): file for file in targets}
-    files = list(by_real_path.values())
+    targets = _distinct_targets(files)
     try:
         if dry_run:
-            for file in files:
-                check_writable(file.path, replaces=replaces, makes_directories=True)
-            for call in first:
-                call()
+            _rehearse(targets, first, replaces=replaces)
         else:
-            _write_together(files, first, replaces=replaces)
+            _write_together(targets, first, replaces=replaces)
     except FileExistsError as error:
         raise CtlError("refused", f"{error.filename2 or error.filename} exists; it was kept", hint=hint) from error
     except OSError as error:
-        message = f"{error.filename or files[0].path} cannot be written: {error.strerror}"
+        message = f"{error.filename or targets[0].path} cannot be written: {error.strerror}"
         raise CtlError("target_failed", message, hint="make it writable, or choose another location") from error
+
+
+def _distinct_targets(files: Sequence[NewFile]) -> list[NewFile]:
+    """Return the files with their links followed. If several paths lead to one file, the last of them counts."""
+    targets = [file._replace(path=_behind_link(file.path)) for file in files]
+    by_real_path = {(os.path.realpath(file.path.parent), file.path.name): file for file in targets}
+    return list(by_real_path.values())
+
+
+def _rehearse(files: Sequence[NewFile], first: Sequence[Callable[[], None]], *, replaces: bool) -> None:
+    """Check that every file could be written, then call `first`."""
+    for file in files:
+        check_writable(file.path, replaces=replaces, makes_directories=True)
+    for call in first:
+        call()
 
 
 def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]], *, replaces: bool) -> None:
@@ -98,7 +107,7 @@ def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]
     try:
         for draft, file in drafts:
             file.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            _write_one(draft, file)
+            _write_draft(draft, file)
         with signals.deferred():
             for call in first:
                 call()
@@ -122,14 +131,18 @@ def _behind_link(path: Path) -> Path:
     other files.
     """
     with contextlib.suppress(OSError):
-        if path.is_symlink() and path.lstat().st_uid in {0, os.geteuid(), path.stat().st_uid}:
+        if not path.is_symlink():
+            return path
+        link_owner = path.lstat().st_uid
+        target_owner = path.stat().st_uid
+        if link_owner in {0, os.geteuid(), target_owner}:
             return path.resolve()
     return path
 
 
-def _write_one(path: Path, file: NewFile) -> None:
-    path.unlink(missing_ok=True)  # a killed process with the same pid may have left this file
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
+def _write_draft(draft: Path, file: NewFile) -> None:
+    draft.unlink(missing_ok=True)  # a killed process with the same pid may have left this file
+    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
     with os.fdopen(descriptor, "wb") as opened:
         inherit(descriptor, file.path)
         write_synced(opened, file.contents)

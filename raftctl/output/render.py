@@ -37,11 +37,18 @@ class Page(NamedTuple):
     names: Sequence[str] = ()
 
 
+class _Frame(NamedTuple):
+    """The text of a JSON document up to the `[` of its items, and the text after the last item."""
+
+    opening: str
+    closing: str
+
+
 _QUOTED: Final = ("| ", "$ ")
 """The prefixes of a line that a runbook's command printed, and of a line that shows such a command."""
 _ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
 """The options that give access to a cluster. Recommended commands repeat them."""
-_MARK: Final = "the items"
+_STAND_IN_ITEM: Final = "the items"
 """Stands in for the items of a list, so that the text of a document can be split around them."""
 _UNFOLDED: Final = 100_000
 """The line width that is used for a pipe, so that nothing is folded."""
@@ -127,22 +134,36 @@ class Output:
         Raises:
             CtlError: `output_lost` if the output cannot be written.
         """
-        output = self._settings.output
-        if output is OutputFormat.JSON:
-            self._write_pages_as_document(kind, pages, ending)
-            return
+        match self._settings.output:
+            case OutputFormat.JSON:
+                self._write_pages_as_document(kind, pages, ending)
+            case OutputFormat.JSONL:
+                self._write_pages_as_lines(kind, pages)
+            case OutputFormat.NAME:
+                self._write_pages_as_names(pages)
+            case OutputFormat.TABLE | OutputFormat.WIDE:
+                self._write_pages_as_table(columns, pages)
+
+    def _write_pages_as_lines(self, kind: str, pages: Iterable[Page]) -> None:
+        for page in pages:
+            self._write_documents(kind, page.items)
+            if self.is_unread:
+                return
+
+    def _write_pages_as_names(self, pages: Iterable[Page]) -> None:
+        for page in pages:
+            self._write("\n".join([*cell_texts(page.names), ""]))
+            if self.is_unread:
+                return
+
+    def _write_pages_as_table(self, columns: Sequence[Column], pages: Iterable[Page]) -> None:
         for number, page in enumerate(pages):
-            if output is OutputFormat.JSONL:
-                self._write_documents(kind, page.items)
-            elif output is OutputFormat.NAME:
-                self._write("\n".join([*cell_texts(page.names), ""]))
-            else:
-                table = Table(columns, page.rows)
-                text = self._drawn(table, sys.stdout) + "\n"
-                if number > 0:  # only the first page has the titles
-                    text = text.partition("\n")[2]
-                self._write(text)
-                columns = widened(table)
+            table = Table(columns, page.rows)
+            text = self._drawn(table, sys.stdout) + "\n"
+            if number > 0:  # only the first page has the titles
+                text = text.partition("\n")[2]
+            self._write(text)
+            columns = widened(table)
             if self.is_unread:
                 return
 
@@ -150,8 +171,7 @@ class Output:
         has_items = False
         for number, page in enumerate(pages):
             if number == 0:
-                opening, _ = self._listing(kind, {})
-                self._write(opening)
+                self._write(self._frame_of_items(kind, {}).opening)
             texts = [_ITEM_INDENT + document.as_text(item, indent=2).replace("\n", _ITEM_INDENT) for item in page.items]
             if texts:
                 separator = "," if has_items else ""
@@ -159,15 +179,17 @@ class Output:
                 has_items = True
             if self.is_unread:
                 return
-        _, closing = self._listing(kind, ending())
-        self._write((closing if has_items else closing.lstrip()) + "\n")
+        closing = self._frame_of_items(kind, ending()).closing
+        if not has_items:
+            closing = closing.lstrip()  # an empty list is `[]`, with no line break between the brackets
+        self._write(closing + "\n")
 
-    def _listing(self, kind: str, ending: dict[str, object]) -> tuple[str, str]:
-        """Return the text before and after the items of a document."""
-        data = {"items": [_MARK], **ending}
+    def _frame_of_items(self, kind: str, other_fields: dict[str, object]) -> _Frame:
+        """Return the text around the items of a document, by encoding it with a stand-in item and cutting that out."""
+        data = {"items": [_STAND_IN_ITEM], **other_fields}
         whole = document.document(kind, self._settings.context_name, data, self.warnings, document.now())
-        before, _, after = document.as_text(whole, indent=2).partition(f'{_ITEM_INDENT}"{_MARK}"')
-        return before, after
+        opening, _, closing = document.as_text(whole, indent=2).partition(f'{_ITEM_INDENT}"{_STAND_IN_ITEM}"')
+        return _Frame(opening, closing)
 
     def show_one_of_many(self, kind: str, data: object, line: str, *, name: str) -> None:
         """Write one item of an endless stream on one line, even if the format is JSON.
@@ -205,17 +227,18 @@ class Output:
         A command of raftctl gets the options that chose the cluster. A command of `raft-engine` that still has the
         placeholder `node.toml` gets the paths of the shipped service, if the context's driver is `ssh`.
         """
+        return Advice(hint).with_commands(self._aim_command)
 
-        def aimed(command: Command) -> Command:
-            if command.options.get("config") == "node.toml":  # the node is down, or too old to report its deployment
-                context = self._settings.context_or_none
-                return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
-            is_raftctl = command.program == Command.program  # subclasses of `Command` name other programs
-            if not is_raftctl or "help" in command.options:
-                return command
-            return command.on_cluster(repeated_options(command.path, self._typed_options()))
-
-        return Advice(hint).with_commands(aimed)
+    def _aim_command(self, command: Command) -> Command:
+        # The placeholder remains if the node is down, or too old to report its deployment.
+        has_placeholder = command.options.get("config") == "node.toml"
+        if has_placeholder:
+            context = self._settings.context_or_none
+            return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
+        is_raftctl = command.program == Command.program  # subclasses of `Command` name other programs
+        if not is_raftctl or "help" in command.options:
+            return command
+        return command.on_cluster(repeated_options(command.path, self._typed_options()))
 
     def _typed_options(self) -> dict[str, object]:
         """Return the options of the command line that choose the cluster, and give access to it."""
@@ -232,11 +255,12 @@ class Output:
         """Return advice with one step on each line, aligned after the label."""
         width = terminal_columns(stream) if stream.isatty() else _UNFOLDED
         indent = " " * len(label)
-        name = label.rstrip()
-        painted = paint(name, tone, color=self._colors(stream)) + label.removeprefix(name)
+        word = label.rstrip()
+        painted_label = paint(word, tone, color=self._colors(stream)) + label.removeprefix(word)
         lines: list[str] = []
-        for text, command in self.aim(hint).steps:
-            words = (indent if lines else painted) + printable(text)
+        for number, (text, command) in enumerate(self.aim(hint).steps):
+            margin = painted_label if number == 0 else indent
+            words = margin + printable(text)
             if text and command:
                 words += ": "
             lines.append(folded_step(words, str(command or ""), width, f"{indent}  "))
@@ -251,16 +275,21 @@ class Output:
             return self._steps("", part, stream)
         if isinstance(part, str):
             return _fitted(part, stream)
-        if not stream.isatty():
-            return drawn(part, _UNFOLDED, color=True) if self._colors(stream) else plain(part)
-        return drawn(part, terminal_columns(stream), color=self._colors(stream))
+        return self._drawn_table(part, stream)
+
+    def _drawn_table(self, table: Table, stream: TextIO) -> str:
+        if stream.isatty():
+            return drawn(table, terminal_columns(stream), color=self._colors(stream))
+        if self._colors(stream):
+            return drawn(table, _UNFOLDED, color=True)
+        return plain(table)
 
     def prose(self, text: str, indent: str = "  ") -> str:
         """Return a sentence for a view, folded with this indent. `text` must be printable."""
         return _fitted(text, sys.stdout, indent)
 
     def line(self, text: str, tone: Tone = Tone.PLAIN) -> str:
-        """Return a coloured line for a view. `text` must be printable."""
+        """Return `text` coloured for stdout, as a line of a view. `text` must be printable."""
         return paint(text, tone, color=self.colors_stdout)
 
     def raw(self, data: bytes) -> None:
@@ -271,7 +300,7 @@ class Output:
         try:
             streams.write_bytes(data)
         except streams.OutputLostError as lost:
-            self._lost(lost)
+            self._handle_lost_output(lost)
 
     def _write(self, text: str) -> None:
         if self.is_unread:
@@ -280,9 +309,10 @@ class Output:
             sys.stdout.write(text)
             sys.stdout.flush()
         except streams.OutputLostError as lost:
-            self._lost(lost)
+            self._handle_lost_output(lost)
 
-    def _lost(self, lost: streams.OutputLostError) -> None:
+    def _handle_lost_output(self, lost: streams.OutputLostError) -> None:
+        """Remember that stdout cannot be written. Unless a pipe was closed, fail, or warn if a change was sent."""
         self._lost_by = lost
         if lost.is_broken_pipe:
             return
@@ -386,9 +416,10 @@ class Output:
 
     def _error_as_text(self, error: CtlError, summary: str, hint: Advice) -> None:
         # A failed check has a colon of its own, so even a single one gets its own line.
-        listed_reasons = error.reasons if len(error.reasons) > 1 or error.code == "refused" else ()
-        first = f"{summary}:" if listed_reasons else with_reasons(summary, error.reasons)
-        self._write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(first)}", sys.stderr, "  "))
+        has_own_lines = len(error.reasons) > 1 or error.code == "refused"
+        listed_reasons = error.reasons if has_own_lines else ()
+        headline = f"{summary}:" if listed_reasons else with_reasons(summary, error.reasons)
+        self._write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(headline)}", sys.stderr, "  "))
         for reason in listed_reasons:
             self._write_stderr(_fitted(f"  {printable(reason)}", sys.stderr, "    "))
         if hint:
@@ -399,7 +430,7 @@ class Output:
         return self._colors(sys.stdout)
 
     def _colors(self, stream: TextIO) -> bool:
-        color = self._settings.color_of_errors
+        color = self._settings.color_of_errors  # the one choice for both streams
         if color is not ColorChoice.AUTO:
             return color is ColorChoice.ALWAYS
         return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"

@@ -74,14 +74,16 @@ def paint(text: str, tone: Tone, *, color: bool) -> str:
 
 def plain(table: Table) -> str:
     """Return the table as aligned text, two spaces between columns, nothing cut off."""
-    texts = [cell_texts([column.title, *map(itemgetter(at), table.rows)]) for at, column in enumerate(table.columns)]
-    fields = []
-    for column, cells in zip(table.columns, texts, strict=True):
-        width = max(column.least, *map(len, cells))
-        fields.append(f"%{width}s" if column.right else f"%-{width}s")
-    line_format = "  ".join(fields)
+    texts_by_column = [
+        cell_texts([column.title, *map(itemgetter(at), table.rows)]) for at, column in enumerate(table.columns)
+    ]
+    cell_formats = []
+    for column, texts in zip(table.columns, texts_by_column, strict=True):
+        width = max(column.least, *map(len, texts))
+        cell_formats.append(f"%{width}s" if column.right else f"%-{width}s")
+    line_format = "  ".join(cell_formats)
     # A table may have millions of rows, so no Python code runs for each row.
-    lines = map(line_format.__mod__, zip(*texts, strict=True))
+    lines = map(line_format.__mod__, zip(*texts_by_column, strict=True))
     return "\n".join(map(str.rstrip, lines))
 
 
@@ -99,10 +101,12 @@ def widened(table: Table) -> list[Column]:
 
     The last column ends the line, so it is not widened.
     """
-    widths = [max(map(len, cell_texts([row[at] for row in table.rows])), default=0) for at in range(len(table.columns) - 1)]
-    return [
-        column._replace(least=max(column.least, width)) for column, width in zip(table.columns, [*widths, 0], strict=True)
-    ]
+    columns = list(table.columns)
+    for at, column in enumerate(table.columns[:-1]):
+        texts = cell_texts([row[at] for row in table.rows])
+        widest = max(map(len, texts), default=0)
+        columns[at] = column._replace(least=max(column.least, widest))
+    return columns
 
 
 def drawn(table: Table, width: int, *, color: bool) -> str:
@@ -160,26 +164,40 @@ def _fits(table: Table, width: int) -> bool:
 
 def _widths(table: Table, width: int) -> list[int] | None:
     """Return the width of each column, after narrowing the widest columns. Return None if the words do not fit."""
-    columns = [[column.title, *(_text(row[at]) for row in table.rows)] for at, column in enumerate(table.columns)]
-    narrowest = [max(column.least, _unbroken_width(texts)) for column, texts in zip(table.columns, columns, strict=True)]
-    unfolded = [max(map(len, texts)) for texts in columns]
+    ranges = [_width_range(column, [_text(row[at]) for row in table.rows]) for at, column in enumerate(table.columns)]
+    gaps = 2 * (len(ranges) - 1)
     for limit in range(width, 0, -1):
-        widths = [max(least, min(limit, most)) for least, most in zip(narrowest, unfolded, strict=True)]
-        if sum(widths) + 2 * (len(widths) - 1) <= width:
+        widths = [max(one.narrowest, min(limit, one.unfolded)) for one in ranges]
+        if sum(widths) + gaps <= width:
             return widths
     return None
 
 
-def _unbroken_width(texts: Sequence[str]) -> int:
-    """Return the least width of a column that breaks neither its title, which is `texts[0]`, nor a piece of a cell."""
-    return max([len(texts[0]), *(len(piece.lstrip()) for text in texts for piece in pieces(text))])
+class _WidthRange(NamedTuple):
+    """The widths between which a column can be folded.
+
+    Attributes:
+        narrowest: The least width that the column allows, and that breaks neither its title nor a piece of a cell.
+        unfolded: The width at which nothing is folded.
+    """
+
+    narrowest: int
+    unfolded: int
+
+
+def _width_range(column: Column, cells: Sequence[str]) -> _WidthRange:
+    texts = [column.title, *cells]
+    piece_widths = [len(piece.lstrip()) for text in texts for piece in pieces(text)]
+    return _WidthRange(narrowest=max(column.least, len(column.title), *piece_widths), unfolded=max(map(len, texts)))
 
 
 def _as_records(table: Table, width: int) -> str:
     """Return a paragraph for each row, with a line for each cell."""
-    widest = max(len(column.title) for column in table.columns)
-    rows = [zip(table.columns, map(_text, row), strict=True) for row in table.rows]
-    records = ["\n".join(f"{column.title:<{widest}}  {text}" for column, text in cells if text) for cells in rows]
+    title_width = max(len(column.title) for column in table.columns)
+    records = []
+    for row in table.rows:
+        cells = zip(table.columns, map(_text, row), strict=True)
+        records.append("\n".join(f"{column.title:<{title_width}}  {text}" for column, text in cells if text))
     return folded("\n\n".join(records), width)
 
 
@@ -189,23 +207,27 @@ def _as_list(table: Table, width: int) -> str:
     If another cell takes more than half of the width, its column is not widened. The row continues on the
     next line instead.
     """
-    rows = [[column.title for column in table.columns], *(list(map(_text, row)) for row in table.rows)]
-    widths = []
+    titles = [column.title for column in table.columns]
+    rows = [titles, *(list(map(_text, row)) for row in table.rows)]
+    leading_widths = []
     for at, column in enumerate(table.columns[:-1]):
         sizes = [column.least, *(len(row[at]) for row in rows)]
-        widths.append(max((size for size in sizes if size <= width // 2), default=0))
-    lines = []
-    for row in rows:
-        line = ""
-        indent = ""
-        for column, most, text in zip(table.columns, widths, row, strict=False):
-            line += (text.rjust(most) if column.right else text.ljust(most)) + "  "
-            indent += " " * (most + 2)
-            if len(text) > most:
-                lines.append(folded(line.rstrip(), width, "  "))
-                line = indent
-        lines.append(folded((line + row[-1]).rstrip(), width, indent))
-    return "\n".join(lines)
+        leading_widths.append(max((size for size in sizes if size <= width // 2), default=0))
+    return "\n".join(line for row in rows for line in _lines_of_row(row, table.columns, leading_widths, width))
+
+
+def _lines_of_row(row: Sequence[str], columns: Sequence[Column], leading_widths: Sequence[int], width: int) -> Iterator[str]:
+    """Yield the lines of one row of `_as_list`. `leading_widths` has the widths of all columns but the last."""
+    line = ""
+    indent = ""
+    for column, column_width, text in zip(columns, leading_widths, row, strict=False):
+        aligned = text.rjust(column_width) if column.right else text.ljust(column_width)
+        line += aligned + "  "
+        indent += " " * (column_width + 2)
+        if len(text) > column_width:  # the next cell begins a new line, below its own title
+            yield folded(line.rstrip(), width, "  ")
+            line = indent
+    yield folded((line + row[-1]).rstrip(), width, indent)
 
 
 def _by_rich(table: Table, width: int, *, color: bool) -> str:
@@ -222,9 +244,11 @@ def _by_rich(table: Table, width: int, *, color: bool) -> str:
         title = Text.assemble((column.title, Tone.STRONG))
         rich_table.add_column(title, justify="right" if column.right else "left", no_wrap=True, min_width=column.least)
     for row in table.rows:
-        rich_table.add_row(
-            *(Text.assemble((folded(_text(cell), most, ""), _tone(cell))) for cell, most in zip(row, widths, strict=True))
-        )
+        rich_cells = []
+        for cell, column_width in zip(row, widths, strict=True):
+            text = folded(_text(cell), column_width, "")
+            rich_cells.append(Text.assemble((text, _tone(cell))))
+        rich_table.add_row(*rich_cells)
     buffer = io.StringIO()
     colors: Final = "standard" if color else None
     console = Console(file=buffer, width=_ANY_WIDTH, height=1, force_terminal=color, no_color=not color, color_system=colors)

@@ -30,6 +30,8 @@ from raftctl.text import printable
 LIMIT_S: Final = 900.0
 """The time limit for one machine, which may download packages, move data and replay a log."""
 _WHEEL_BYTES_MAX: Final = 256 * 1024 * 1024
+_RAFTCTL_WHEEL: Final = r"raftctl-(?P<version>[\w.+]+)-.+\.whl"
+"""Matches a file name such as `raftctl-1.2.0-py3-none-any.whl`."""
 _FIND_PYTHON: Final = """
 PATH=$PATH:/usr/sbin
 for python in "$(dirname "$(readlink -m "$RAFT_INSTALL_ROOT/usr/local/bin/raft-engine")")/python" \\
@@ -70,18 +72,18 @@ class Package(NamedTuple):
 def read_package(path: Path) -> Package:
     """Return a wheel, or the wheels in a directory. Of several versions of raftctl, only the latest counts."""
     files = sorted(path.glob("*.whl")) if path.is_dir() else [path]
-    versions = {file: match[1] for file in files if (match := re.fullmatch(r"raftctl-([\w.+]+)-.+\.whl", file.name))}
-    if not versions:
+    raftctl_versions = {file: match["version"] for file in files if (match := re.fullmatch(_RAFTCTL_WHEEL, file.name))}
+    if not raftctl_versions:
         hint = "to build the wheels, run in a clone: pip wheel --wheel-dir wheels ."
         raise usage(f"--package: {path} is neither a wheel of raftctl nor a directory with one", hint)
-    version = max(versions.values(), key=version_order)
-    superseded = {file for file in versions if versions[file] != version}
+    latest = max(raftctl_versions.values(), key=version_order)
+    superseded = {file for file, version in raftctl_versions.items() if version != latest}
     files = [file for file in files if file not in superseded]
     try:
         wheels = {file.name: base64.b64encode(read_bytes(file, _WHEEL_BYTES_MAX)).decode() for file in files}
     except OSError as error:
         raise usage(f"--package: {error.filename or path} cannot be read: {error.strerror}") from error
-    return Package(f"raft-{version}-{digest_of(wheels)[:8]}", wheels)
+    return Package(f"raft-{latest}-{digest_of(wheels)[:8]}", wheels)
 
 
 def digest_of(value: object) -> str:
@@ -89,13 +91,16 @@ def digest_of(value: object) -> str:
 
 
 def host_in(url: str) -> str:
-    return (host_and_port(url) or (url,))[0]
+    """Return the host of a URL, or the URL itself if it cannot be parsed."""
+    address = host_and_port(url)
+    return address[0] if address else url
 
 
 def urls_of(inventory: Inventory) -> dict[int, str]:
     """Return the URL of each member, and of each machine that waits to become one."""
     urls = inventory.members | inventory.new
-    if len({*map(host_in, urls.values())}) < len(urls):
+    hosts = {host_in(url) for url in urls.values()}
+    if len(hosts) < len(urls):
         hint = "give each node a machine of its own; to reuse a member's machine, remove that member first"
         raise CtlError("refused", "two nodes have the same host, but a machine runs one service", unchanged=True, hint=hint)
     return dict(sorted(urls.items()))
@@ -107,19 +112,27 @@ def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
     paths = [folder.certificate("ca"), folder.tokens_file]
     if folder.has_key(stem):
         paths += [folder.certificate(stem), folder.key(stem)]
-    if (place := folder.machines.get(stem)) is not None:
-        paths.append(place / SETTINGS_FILE)
+    directory = folder.machines.get(stem)
+    if directory is not None:
+        paths.append(directory / SETTINGS_FILE)
     try:
         files = {path.name: read_text(path) for path in paths}
     except OSError as error:
         raise CtlError("config", f"{error.filename} cannot be read: {error.strerror}") from error
     files[folder.tokens_file.name] = without_notes(files[folder.tokens_file.name])
-    if place is not None:
-        with as_config_error():
-            parse_node_toml(files[SETTINGS_FILE], str(paths[-1]))  # its error names the line
-        if (machine := machine_in(place)) is None or machine.node_id != node:
-            raise CtlError("config", f"{paths[-1]} does not have the id and addresses of node {node}", hint="correct it")
+    if directory is not None:
+        _check_settings(directory, files[SETTINGS_FILE], node)
     return files
+
+
+def _check_settings(directory: Path, text: str, node: int) -> None:
+    """Check that `text`, the node.toml in a machine's directory, can be parsed and is for this node."""
+    path = directory / SETTINGS_FILE
+    with as_config_error():
+        parse_node_toml(text, str(path))  # its error names the line
+    machine = machine_in(directory)
+    if machine is None or machine.node_id != node:
+        raise CtlError("config", f"{path} does not have the id and addresses of node {node}", hint="correct it")
 
 
 def deliver(
@@ -132,7 +145,7 @@ def deliver(
     """Run the installer on several machines at once. Return the reports, and the errors of the other machines."""
     sources = _sources()
     inputs = {node: msgspec.json.encode([sources, request]) for node, request in requests.items()}
-    decoder = msgspec.json.Decoder(Report | str)
+    decoder = msgspec.json.Decoder(Report | str)  # a string says why there is no report
 
     def ask(node: int) -> Report | CtlError:
         host = host_in(urls[node])

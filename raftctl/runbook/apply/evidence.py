@@ -38,33 +38,51 @@ def why_not_applied(session: Session, folder: CertificateFolder, node: int, url:
         status = client.statuses_at([url])[url]
         if isinstance(status, CtlError):
             return f"cannot be asked: {status.message}"
-        if (status.cluster.lower(), status.node_id) != (folder.domain, node):
+        if status.cluster.lower() != folder.domain or status.node_id != node:
             return f"is not the node that answers at {url}"
         # The node must confirm the directory's tokens, and any further ones that its machine has.
         expected_tokens = [*folder.tokens(), *strays_in(folder, [report])]
         settings = client.settings([node], tag_of(expected_tokens))[node]
     if isinstance(settings, CtlError):
         return f"does not confirm the tokens of {folder.tokens_file}: {settings.message}"
-    if alarm := next((alarm for alarm in status.alarms if alarm.code in _NOT_LOADED), None):
-        return f"reports: {alarm.detail}"
-    if not _uses_certificates(status, folder, node):
-        problem = f"does not use the certificates of {folder.path}"
-        remedy = how_to_get_key(folder, node)
-        return f"{problem}; {remedy}" if remedy else problem
+    return _credentials_problem(status, folder, node) or _settings_or_version_problem(status, settings, report)
+
+
+def _credentials_problem(status: NodeStatus, folder: CertificateFolder, node: int) -> str:
+    """Return that the node could not load its certificates or tokens, or that it uses other certificates, or ""."""
+    for alarm in status.alarms:
+        if alarm.code in _NOT_LOADED:
+            return f"reports: {alarm.detail}"
+    if _uses_certificates(status, folder, node):
+        return ""
+    problem = f"does not use the certificates of {folder.path}"
+    remedy = how_to_get_key(folder, node)
+    return f"{problem}; {remedy}" if remedy else problem
+
+
+def _settings_or_version_problem(status: NodeStatus, settings: NodeSettings, report: Report) -> str:
+    """Return that the node runs with other settings or another version than were installed, or ""."""
     if report.needs_restart:
-        return ""  # the caller reports that
+        return ""  # the difference is expected until the restart, which the caller of `why_not_applied` reports as due
     if names := outdated_settings(report, settings):
         return f"does not use the new {', '.join(names)}"
-    return f"runs version {status.version}, not {report.version}" if status.version != report.version else ""
+    if status.version != report.version:
+        return f"runs version {status.version}, not {report.version}"
+    return ""
 
 
 def _uses_certificates(status: NodeStatus, folder: CertificateFolder, node: int) -> bool:
-    """Return whether a node reports the folder's authorities, and its own certificate if the folder has that."""
+    """Return whether a node reports the folder's authorities, and its own certificate if the folder has that.
+
+    Certificates are compared by their subjects and their periods of validity.
+    """
     path = folder.certificate(f"node-{node}")
-    own = certificates_in(path)[:1] if path.exists() else ()
+    node_certificate = certificates_in(path)[:1] if path.exists() else ()
     authorities = certificates_in(folder.certificate("ca"))
-    wanted = {(one.subject, utc(one.not_before), utc(one.not_after)) for one in (*authorities, *own)}
+    in_folder = {(one.subject, utc(one.not_before), utc(one.not_after)) for one in (*authorities, *node_certificate)}
     if status.tls is None:
-        return not wanted
-    used = [*status.tls.authorities, status.tls.certificate] if own else status.tls.authorities
-    return wanted == {(one.subject, one.not_before, one.not_after) for one in used}
+        return not in_folder
+    reported = list(status.tls.authorities)
+    if node_certificate:
+        reported.append(status.tls.certificate)
+    return in_folder == {(one.subject, one.not_before, one.not_after) for one in reported}

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -115,6 +115,14 @@ class ApplyState(RestartState, kw_only=True):
         return runbook
 
 
+class _Restarts(NamedTuple):
+    """The nodes that a run restarts, in order, with the rules and the sentences that the plan shows for that."""
+
+    order: list[int]
+    rules: Sequence[Finding]
+    sentences: Sequence[Hint]
+
+
 @dataclass(frozen=True)
 class Survey:
     """The results of a dry run on every machine, from which plans are made.
@@ -143,12 +151,14 @@ class Survey:
 
     @property
     def _clients(self) -> list[TokenLine]:
+        """The directory's tokens, with the strays that the run adds to it."""
         return [*self.folder.tokens(), *self.strays.kept]
 
     @property
     def _is_urgent(self) -> bool:
-        is_decided = bool(self.strays.kept or self.strays.revoked or self.state.removals.changes)
-        return is_decided or any(one.changes_credentials or one.starts for one in self.reports.values())
+        if self.strays.kept or self.strays.revoked or self.state.removals.changes:
+            return True
+        return any(one.changes_credentials or one.starts for one in self.reports.values())
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         reports = self.reports
@@ -163,7 +173,8 @@ class Survey:
         ]
         before_restarts = self._sentences_before_restarts(state)
 
-        restart_rules, restarts = self._restarts(session, observed, lock_holder, state)
+        restarts = self._plan_restarts(session, observed, lock_holder, state)
+        state.order = restarts.order
         at_restart = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
         postponed = {node: one.at_restart for node, one in reports.items() if node not in state.order}
         for node, changes in at_restart.items():
@@ -171,11 +182,11 @@ class Survey:
 
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
-            findings=[*findings, *restart_rules],
+            findings=[*findings, *restarts.rules],
             steps=[
                 *before_restarts,
                 *_grouped("one at a time, at the restart of", at_restart),
-                *restarts,
+                *restarts.sentences,
                 "check that each node uses its version, settings, certificate and tokens",
             ],
             notes=[*ended_drains(observed, state.order), *_grouped("left for a later run on", postponed), *self._notes()],
@@ -216,15 +227,19 @@ class Survey:
     def _machines_ready(self, observed: Observation, *, forms: bool) -> Finding:
         """Return the rule `machines-ready`. It only warns if the run can do without the machines that failed."""
         errors = self.errors
-        measured = troubles(self.reports, errors)
+        problems = troubles(self.reports, errors)
         hint = Advice(*(error.hint for error in errors.values()))
         if forms and any(error.code in {"unreachable", "login_failed"} for error in errors.values()):
             hint = Advice(hint, "if a host is mistyped, run `cluster new` again with the right hosts")
-        ready = finding("machines-ready", not measured, measured or "all are ready", "every machine is ready", hint=hint)
-        has_lost_timer_node = any(node in errors for node in self.params.timers.values())
-        if forms or not self.reports or has_lost_timer_node or self._troubles_spoil_upgrade(observed):
-            return ready
-        return ready.as_warning()
+        rule = finding("machines-ready", not problems, problems or "all are ready", "every machine is ready", hint=hint)
+        return rule if self._needs_every_machine(observed, forms=forms) else rule.as_warning()
+
+    def _needs_every_machine(self, observed: Observation, *, forms: bool) -> bool:
+        """Return whether the run is refused if machines have failed, rather than going on without them."""
+        if forms or not self.reports:
+            return True
+        has_timer_node_failed = any(node in self.errors for node in self.params.timers.values())
+        return has_timer_node_failed or self._troubles_spoil_upgrade(observed)
 
     def _troubles_spoil_upgrade(self, observed: Observation) -> bool:
         """Return whether the run is an upgrade that must not go on without the machines that failed.
@@ -234,8 +249,9 @@ class Survey:
         if not self.params.package:
             return False
         errors = self.errors
-        only_optional_failed = bool(errors) and errors.keys() <= {*self.state.optional} and not troubles(self.reports, {})
-        if only_optional_failed:
+        only_optional_failed = bool(errors) and all(node in self.state.optional for node in errors)
+        others_have_problems = any(report.problems for report in self.reports.values())
+        if only_optional_failed and not others_have_problems:
             return False
         failed_nodes_are_down = all(observed.status(node) is None for node in errors)
         return not (self._is_urgent and failed_nodes_are_down)
@@ -273,32 +289,35 @@ class Survey:
         hint = how_to_decide(self.folder, [one.id for one in undecided])
         return [finding("credentials-known", False, measured, "--keep ID or --revoke ID", hint=hint).as_warning()]
 
-    def _restarts(
+    def _plan_restarts(
         self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
-    ) -> tuple[Sequence[Finding], Sequence[Hint]]:
-        """Enter the nodes to restart into `state`, and return the rules and sentences of the restarts."""
+    ) -> _Restarts:
+        """Return the restarts of the run. If they would be refused while there is urgent work, they are postponed.
+
+        The rules come from `rolling-restart`, which works on `state`. So `state.order` and `state.stops_writes` are
+        set first, as if every node that is due were restarted.
+        """
         due = {node: one for node, one in self.reports.items() if one.needs_restart and not one.problems}
         state.order = [node for node in restart_order(observed, ()) if node in due]
         state.stops_writes = len(observed.membership.voters) < 3
         if not state.order:
-            return _rules_for_overrides(session, observed), []
+            return _Restarts(order=[], rules=_rules_for_overrides(session, observed), sentences=[])
 
         plan = state.rolling_restart(self.params.timeout_s).plan(session, observed, lock_holder)
         covered = self._covered_rules(observed, state)
         rules = [one for one in plan.findings if one.rule not in covered]
         if self._is_urgent and _would_refuse(session, rules):
-            state.order = []  # the restarts are postponed, so that they do not hold up the urgent work
-            return [one.as_warning() for one in rules], []
+            return _Restarts(order=[], rules=[one.as_warning() for one in rules], sentences=[])
         sentences = [
             Advice(f"with version {due[node].version}: {step}") for node, step in zip(state.order, plan.steps, strict=True)
         ]
-        return rules, sentences
+        return _Restarts(state.order, rules, sentences)
 
     def _covered_rules(self, observed: Observation, state: ApplyState) -> set[str]:
         """Return the rules of `rolling-restart` that this plan does not need."""
         covered = {"settings-valid"}  # the survey has checked the new settings
-        returning = {node for node in state.starts if self.reports[node].has_data}
-        if returning and returning.issuperset(observed.down):
+        started_with_data = {node for node in state.starts if self.reports[node].has_data}
+        if started_with_data and started_with_data.issuperset(observed.down):
             covered.add("all-healthy")  # each restart waits for the nodes that the run starts
         return covered
 
@@ -308,6 +327,7 @@ class Survey:
         return node in self.reports and self.reports[node].timers.get(timer) in valid
 
     def _has_token(self, timer: str) -> bool:
+        """Return whether a timer's owner has a token that is not among the revoked ones."""
         return any(line.name == TIMERS[timer].owner for line in self._clients if line not in self.strays.revoked)
 
     def _needs_token(self, timer: str) -> bool:
@@ -339,17 +359,21 @@ class Survey:
 
         The timers that the command line names are left out.
         """
+        revoked_owners = {one.name for one in self.strays.revoked}
         notes = []
-        revoked = {one.name for one in self.strays.revoked}
         for timer in TIMERS:
-            if timer in self.params.timers:
-                continue
-            had_token = self._has_token(timer) or TIMERS[timer].owner in revoked
-            is_expected = had_token or any(timer in one.timers for one in self.reports.values())
-            if is_expected and not any(self._works(timer, node) for node in self.reports):
+            if timer not in self.params.timers and self._is_missing(timer, revoked_owners):
                 command = self.folder.command(Command("cluster apply").with_options(**{f"{timer}_on": NODE}))
                 notes.append(Advice(f"no working timer for {timer} was found; to install one", command))
         return notes
+
+    def _is_missing(self, timer: str, revoked_owners: set[str]) -> bool:
+        """Return whether a timer was set up, but works on no node. `revoked_owners` lose a token in this run."""
+        had_token = self._has_token(timer) or TIMERS[timer].owner in revoked_owners
+        is_on_a_machine = any(timer in one.timers for one in self.reports.values())
+        if not had_token and not is_on_a_machine:
+            return False
+        return not any(self._works(timer, node) for node in self.reports)
 
 
 def _would_refuse(session: Session, rules: Sequence[Finding]) -> bool:
@@ -379,7 +403,8 @@ def _grouped(heading: str, changes: Mapping[int, Sequence[str]]) -> list[Advice]
 def _by_nodes(texts: Mapping[int, Sequence[str]]) -> dict[str, list[str]]:
     """Return each text once, under a key such as "nodes 1 and 3"."""
     groups: dict[str, list[str]] = {}
-    for text in dict.fromkeys(text for own in texts.values() for text in own):
-        nodes = [node for node, own in texts.items() if text in own]
+    distinct_texts = dict.fromkeys(text for texts_of_node in texts.values() for text in texts_of_node)
+    for text in distinct_texts:
+        nodes = [node for node in texts if text in texts[node]]
         groups.setdefault(node_list(nodes), []).append(printable(text))
     return groups

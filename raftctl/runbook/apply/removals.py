@@ -52,7 +52,7 @@ class Removals(msgspec.Struct, kw_only=True):
     @property
     def is_incomplete(self) -> bool:
         """Whether a machine that is known to run something was not disabled."""
-        return not self.failed.keys().isdisjoint([*self.serving, *self.changes])
+        return any(node in self.serving or node in self.changes for node in self.failed)
 
     def sentences(self) -> list[Advice]:
         return [
@@ -63,7 +63,7 @@ class Removals(msgspec.Struct, kw_only=True):
 
 @dataclass(frozen=True)
 class LostTokens:
-    """The tokens that the timers of removed nodes have.
+    """The tokens that the timers of removed nodes have. They are *lost*, as their secrets went to those machines.
 
     Attributes:
         marks: What identifies these tokens: the hashes that the machines report, and the ids in the directory's
@@ -94,22 +94,26 @@ def examine(
         is_busy: Whether another run is unfinished. That run may add a removed node again.
     """
     notes = notes_of(folder)
-    finished = notes.decommissioned - inventory.answering  # a node that still answers is examined again
-    urls = {node: url for node, url in inventory.removed.items() if node not in finished}
+    decommissioned = notes.decommissioned - inventory.answering  # a node that still answers is examined again
+    urls = {node: url for node, url in inventory.removed.items() if node not in decommissioned}
     serving = sorted(inventory.answering)
-    why = "another run is unfinished" if is_busy else _why_unsure(observed)
-    if why:
-        return Removals(failed=dict.fromkeys(urls, why), serving=serving), LostTokens()
+    doubt = "another run is unfinished" if is_busy else _why_unsure(observed)
+    if doubt:
+        return Removals(failed=dict.fromkeys(urls, doubt), serving=serving), LostTokens()
+
     requests = {node: replace(_request(folder, observed, node), dry_run=True) for node in urls}
     reports, errors = deliver(urls, requests, limit_s=_EXAMINE_S) if urls else ({}, {})
     changes = {node: report.changes for node, report in reports.items() if report.changes}
     failed = _reasons(errors)
     for node in reports:
-        if node in serving and node not in changes:
+        has_nothing_to_disable = node not in changes
+        if node in serving and has_nothing_to_disable:
             failed[node] = "it answers, but not from its machine's service"
+    removals = Removals(urls=urls, changes=changes, failed=failed, serving=serving)
+
     reported_hashes = {digest for report in reports.values() for digest in report.timers.values()}
     noted_ids = {timer.token_id for timer in notes.timers if timer.node in inventory.removed}
-    return Removals(urls=urls, changes=changes, failed=failed, serving=serving), LostTokens(reported_hashes | noted_ids)
+    return removals, LostTokens(reported_hashes | noted_ids)
 
 
 def disabling(folder: CertificateFolder, removals: Removals, again: Hint) -> Step:
@@ -131,10 +135,11 @@ def disabling(folder: CertificateFolder, removals: Removals, again: Hint) -> Ste
 
 
 def still_removed(observed: Observation, nodes: Collection[int], again: Hint) -> Finding:
-    members = [node for node in observed.membership.members if node in nodes]
-    why = f"{node_list(members, 'is', 'are')} in the cluster" if members else _why_unsure(observed)
+    """Return the rule that the leader confirms that none of `nodes` is a member."""
+    readmitted = [node for node in observed.membership.members if node in nodes]
+    problem = f"{node_list(readmitted, 'is', 'are')} in the cluster" if readmitted else _why_unsure(observed)
     wanted = "the leader confirms the removal"
-    return finding("still-removed", not why, why or wanted, wanted, hint=Advice("to make a new plan", again))
+    return finding("still-removed", not problem, problem or wanted, wanted, hint=Advice("to make a new plan", again))
 
 
 def record(
@@ -151,20 +156,25 @@ def record(
     Args:
         moved: The names of the timers that the command line has placed.
     """
-    token_ids = {line.digest.hex(): line.id for line in folder.tokens()}
-    working = {
-        TimerNote(name, node, token_ids[digest])
-        for node, report in reports.items()
-        for name, digest in report.timers.items()
-        if digest in token_ids
-    }
-    placed = {*moved, *(timer.name for timer in working)}
+    working = _working_timers(folder, reports)
+    superseded_names = {*moved, *(timer.name for timer in working)}
     with changing_notes(folder) as notes:
-        notes.timers = working | {timer for timer in notes.timers if timer.name not in placed}
+        notes.timers = working | {timer for timer in notes.timers if timer.name not in superseded_names}
         notes.removed |= removals.urls
         notes.decommissioned |= removals.urls.keys() - removals.failed.keys()
         if not _why_unsure(observed):
             notes.readmit(observed.membership.members)
+
+
+def _working_timers(folder: CertificateFolder, reports: Mapping[int, Report]) -> set[TimerNote]:
+    """Return a note for each timer on a machine whose token is in the directory."""
+    token_id_by_digest = {line.digest.hex(): line.id for line in folder.tokens()}
+    return {
+        TimerNote(name, node, token_id_by_digest[digest])
+        for node, report in reports.items()
+        for name, digest in report.timers.items()
+        if digest in token_id_by_digest
+    }
 
 
 def _why_unsure(observed: Observation) -> str:

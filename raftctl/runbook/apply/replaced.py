@@ -1,4 +1,7 @@
-"""What `cluster apply` replaces on the machines, and the warnings of a downgrade and of a colleague's settings."""
+"""Describes the versions and settings that `cluster apply` replaces on the machines.
+
+The plan warns if a run installs an older version, or replaces settings that a colleague may have applied.
+"""
 
 from __future__ import annotations
 
@@ -59,18 +62,23 @@ def differences_in(reports: Mapping[int, Report]) -> list[dict[str, Any]]:
 
 
 def no_downgrade(reports: Mapping[int, Report], cluster: str) -> list[Finding]:
+    """Return the warning of the rule `no-downgrade` if the run installs an older version, or else an empty list."""
     downgrades = [one for report in reports.values() for one in report.differences if one.is_downgrade]
     if not downgrades:
         return []
-    measured = f"this is a downgrade, {listed(dict.fromkeys(f'{one.old} → {one.new}' for one in downgrades))}"
-    has_repairs = any("repairs" in report.timers for report in reports.values())
-    if has_repairs and "-" in cluster and not supports_repair_timer(downgrades[0].new):
-        measured += "; that version's timer for repairs fails if the cluster's name has a hyphen"
-    return [warning("no-downgrade", printable(measured), "the installed version or a later one")]
+    distinct_changes = dict.fromkeys(f"{one.old} → {one.new}" for one in downgrades)
+    message = f"this is a downgrade, {listed(distinct_changes)}"
+    has_repair_timer = any("repairs" in report.timers for report in reports.values())
+    if has_repair_timer and "-" in cluster and not supports_repair_timer(downgrades[0].new):
+        message += "; that version's timer for repairs fails if the cluster's name has a hyphen"
+    return [warning("no-downgrade", printable(message), "the installed version or a later one")]
 
 
 def settings_known(reports: Mapping[int, Report]) -> list[Finding]:
-    """Warn if the run replaces settings that were applied from another copy of the directory, or from an unknown one."""
+    """Return the warning of the rule `settings-known` if the run replaces foreign settings, or else an empty list.
+
+    A setting is foreign if it was applied from another copy of the directory, or from an unknown one.
+    """
     by_sender: dict[str | None, list[Difference]] = {}
     for report in reports.values():
         for one in report.differences:
@@ -78,13 +86,14 @@ def settings_known(reports: Mapping[int, Report]) -> list[Finding]:
                 by_sender.setdefault(one.applied_by, []).append(one)
     if not by_sender:
         return []
-    measured = "; ".join(_replaces(sender, differences) for sender, differences in by_sender.items())
-    return [warning("settings-known", printable(measured), "a copy that has your colleagues' changes")]
+    message = "; ".join(_describe_replaced(sender, differences) for sender, differences in by_sender.items())
+    return [warning("settings-known", printable(message), "a copy that has your colleagues' changes")]
 
 
-def _replaces(sender: str | None, differences: list[Difference]) -> str:
+def _describe_replaced(sender: str | None, differences: list[Difference]) -> str:
     values = listed(dict.fromkeys(f"{one.name} = {shown(one.old)}" for one in differences))
     if not sender:
         return f"this replaces {values}, whose origin was not recorded"
-    day = max(one.applied_at or "" for one in differences).partition("T")[0]
+    last_applied_at = max(one.applied_at or "" for one in differences)
+    day, _, _time = last_applied_at.partition("T")
     return f"this replaces {values}, which was applied on {day} from another copy, {sender}"
