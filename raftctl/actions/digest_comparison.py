@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from statistics import multimode
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -41,18 +41,26 @@ installs a snapshot skips the marker entry, or because the leader changes before
 Answers = Mapping[int, DigestReply | CtlError]
 
 
+class _Digests(NamedTuple):
+    """The answers of the nodes at the entry `entry_index`, and whether that entry is a mark."""
+
+    answers: Answers
+    entry_index: int
+    marked: bool
+
+
 def outvoted(replies: Mapping[int, DigestReply]) -> list[int]:
     """Return the nodes whose digest is not the single most common one among the nodes with the same program."""
     return [node for node, reply in replies.items() if not _has_prevailing_digest(reply, replies.values())]
 
 
-def _has_prevailing_digest(own: DigestReply, replies: Collection[DigestReply]) -> bool:
-    """Return whether the digest of `own` is more common than any other digest that it can be compared with.
+def _has_prevailing_digest(judged: DigestReply, replies: Collection[DigestReply]) -> bool:
+    """Return whether the digest of `judged` is more common than any other digest that it can be compared with.
 
     A node that runs another program can support the digest by having it too, but never counts against it.
     """
-    digests = [reply.digest for reply in replies if reply.is_comparable(own) or reply.digest == own.digest]
-    return multimode(digests) == [own.digest]
+    votes = [reply.digest for reply in replies if reply.is_comparable(judged) or reply.digest == judged.digest]
+    return multimode(votes) == [judged.digest]
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,8 +93,8 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def common(self) -> str | None:
         """The most common digest, or None if no node returned one. In a tie, it is the one that sorts first."""
-        found = list(self.digests.values())
-        return max(sorted(set(found)), key=found.count, default=None)
+        digests = list(self.digests.values())
+        return max(sorted(set(digests)), key=digests.count, default=None)
 
     @property
     def differing(self) -> list[int]:
@@ -150,33 +158,39 @@ def compare(session: Session, at: int | None) -> Comparison:
     asked = [node for node in members if node not in skipped]
     _note_stalls(session, observed, asked)
 
-    def compared(answers: Answers, index: int, *, marked: bool) -> Comparison:
-        damaged = {node: _to_rebuild(observed, node) for node in _damaged(session, observed, answers)}
-        all_answers = {**skipped, **answers}
-        return Comparison(cluster=observed.cluster, index=index, marked=marked, answers=all_answers, damaged=damaged)
+    if at is None:
+        digests = _at_a_common_entry(session, observed, asked)
+    else:
+        digests = _Digests(_digests_at(session, asked, at), at, marked=False)
+    damaged = {node: _to_rebuild(observed, node) for node in _damaged(session, observed, digests.answers)}
+    return Comparison(
+        cluster=observed.cluster,
+        index=digests.entry_index,
+        marked=digests.marked,
+        answers={**skipped, **digests.answers},
+        damaged=damaged,
+    )
 
-    if at is not None:
-        return compared(_digests_at(session, asked, at), at, marked=False)
+
+def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[int]) -> _Digests:
+    """Return the digests of the nodes at rest if possible, and otherwise at a mark."""
     can_mark = not session.flags.dry_run and observed.leader is not None
-    first_rounds = _rounds_without_mark(observed, asked, can_mark=can_mark)
-    if at_rest := _at_rest(session, asked, first_rounds):
-        answers, index = at_rest
-        return compared(answers, index, marked=False)
+    first_rounds = _rounds_without_mark(observed, nodes, can_mark=can_mark)
+    at_rest = _at_rest(session, nodes, first_rounds)
+    if at_rest is not None:
+        return at_rest
     if not can_mark:
         raise _no_common_entry(dry_run=session.flags.dry_run)
-
     try:
-        answers, index = _at_a_mark(session, asked)
+        return _at_a_mark(session, nodes)
     except CtlError as error:
         if error.exit_code is not ExitCode.AUTH:
             raise
         # This client may not write a mark, so it uses the remaining rounds to find the nodes at rest.
-        at_rest = _at_rest(session, asked, ROUNDS_MAX - first_rounds)
+        at_rest = _at_rest(session, nodes, ROUNDS_MAX - first_rounds)
         if at_rest is None:
             raise
-        answers, index = at_rest
-        return compared(answers, index, marked=False)
-    return compared(answers, index, marked=True)
+        return at_rest
 
 
 def _hashable_members(session: Session, observed: Observation) -> Collection[int]:
@@ -250,7 +264,7 @@ def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
     return len({index_of(log_id) for status in statuses for log_id in (status.applied, status.last_log)}) <= 1
 
 
-def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answers, int] | None:
+def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> _Digests | None:
     """Ask for the present digests up to `rounds` times, until all are of one entry. Return them with its index.
 
     The index is 0 if no node returned a digest. The result is None if the nodes were never at the same entry.
@@ -259,10 +273,10 @@ def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> tuple[Answe
         answers = _digests_at(session, nodes, None)
         indexes = {reply.index for reply in answers.values() if isinstance(reply, DigestReply)}
         if len(indexes) == 1:
-            return answers, indexes.pop()
+            return _Digests(answers, indexes.pop(), marked=False)
         if not indexes:
             check_allowed(answers)
-            return answers, 0
+            return _Digests(answers, 0, marked=False)
     return None
 
 
@@ -277,23 +291,34 @@ def check_allowed(answers: Answers) -> None:
         raise errors[0]
 
 
-def _at_a_mark(session: Session, nodes: Sequence[int]) -> tuple[Answers, int]:
-    """Append a marker entry, and return the digests at that entry with its index."""
-    rounds_left = ROUNDS_MAX
-    while True:
-        wait_s = session.deadline.server_wait_s(MARK_WAIT_S, is_needed=True)
-        rounds_left -= 1
+def _at_a_mark(session: Session, nodes: Sequence[int]) -> _Digests:
+    """Append a marker entry, and return the digests at that entry. The outcome of the last round stands, whatever it is."""
+    for _ in range(ROUNDS_MAX - 1):
         try:
-            mark = session.engine.barrier([], digest=True, expect=None, wait_s=wait_s)
+            mark_index = _append_mark(session)
         except CtlError as error:
-            if rounds_left == 0 or error.code != "outcome_unknown":
-                raise
-            continue
-        session.output.note(f"writes are in progress; comparing at entry {mark.log_id.index}")
-        answers = _digests_at(session, nodes, mark.log_id.index)
-        errors = {one.code for one in answers.values() if isinstance(one, CtlError)}
-        if rounds_left == 0 or "digest_not_available" not in errors:
-            return answers, mark.log_id.index
+            if error.code == "outcome_unknown":
+                continue
+            raise
+        digests = _ask_at_mark(session, nodes, mark_index)
+        if not _has_any_node_missed_mark(digests.answers):
+            return digests
+    return _ask_at_mark(session, nodes, _append_mark(session))
+
+
+def _append_mark(session: Session) -> int:
+    """Have the leader append a marker entry, and return its index."""
+    wait_s = session.deadline.server_wait_s(MARK_WAIT_S, is_needed=True)
+    return session.engine.barrier([], digest=True, expect=None, wait_s=wait_s).log_id.index
+
+
+def _ask_at_mark(session: Session, nodes: Sequence[int], mark_index: int) -> _Digests:
+    session.output.note(f"writes are in progress; comparing at entry {mark_index}")
+    return _Digests(_digests_at(session, nodes, mark_index), mark_index, marked=True)
+
+
+def _has_any_node_missed_mark(answers: Answers) -> bool:
+    return any(isinstance(answer, CtlError) and answer.code == "digest_not_available" for answer in answers.values())
 
 
 # -- showing ---------------------------------------------------------------------------------------
@@ -375,26 +400,33 @@ def _advice(verdict: Comparison) -> Advice | None:
 
 
 def _sentence(verdict: Comparison) -> tuple[str, Tone]:
-    place = f"{'revision' if verdict.is_etcd else 'entry'} {verdict.index}{printable(in_parts(verdict.attributes))}"
+    """Return the verdict in one line, and the tone to print it in."""
+    unit = "revision" if verdict.is_etcd else "entry"
+    in_attributes = printable(in_parts(verdict.attributes))
+    position = f"{unit} {verdict.index}{in_attributes}"
     if verdict.is_tied:
-        return f"NOT EQUAL at {place}: no majority of the nodes has the same data", Tone.BAD
+        return f"NOT EQUAL at {position}: no majority of the nodes has the same data", Tone.BAD
     if verdict.differing:
-        return f"NOT EQUAL at {place}: {node_list(verdict.differing, 'differs', 'differ')} from the others", Tone.BAD
+        return f"NOT EQUAL at {position}: {node_list(verdict.differing, 'differs', 'differ')} from the others", Tone.BAD
     if verdict.not_comparable:
         runs = node_list(verdict.not_comparable, "runs", "run")
         return (
-            f"NOT COMPARABLE at {place}: {runs} a different version of the application or engine; this does not mean that data is damaged",
+            f"NOT COMPARABLE at {position}: {runs} a different version of the application or engine; this does not mean that data is damaged",
             Tone.WARN,
         )
     if verdict.missing:
-        answering = list(verdict.digests)
-        if not answering:
-            text = "no node returned a digest"
-        elif len(answering) == 1:
-            text = f"only node {answering[0]} returned a digest"
-        else:
-            text = f"{len(answering)} of {len(verdict.answers)} nodes are equal at {place}"
+        text = _partial_agreement(verdict, position)
         if verdict.unknown:
             text += f"; {node_list(verdict.unknown)} could not be checked"
         return text, Tone.WARN
-    return f"equal on all {len(verdict.digests)} nodes at {place}", Tone.GOOD
+    return f"equal on all {len(verdict.digests)} nodes at {position}", Tone.GOOD
+
+
+def _partial_agreement(verdict: Comparison, position: str) -> str:
+    """Return what is known when no digests differ, but some are missing."""
+    answering = list(verdict.digests)
+    if not answering:
+        return "no node returned a digest"
+    if len(answering) == 1:
+        return f"only node {answering[0]} returned a digest"
+    return f"{len(answering)} of {len(verdict.answers)} nodes are equal at {position}"

@@ -8,7 +8,7 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
 from raftctl.actions.forced_election import HANDOVERS, force_election
 from raftctl.actions.triggers import explaining_blank, foreseen, reachable_status
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.recovery_advice import no_leader, voters_up
 from raftctl.checks.trigger_rules import elect_rules, force_rules, how_to_elect, why_catching_up
 from raftctl.cluster.models import ActionReply
@@ -30,14 +30,12 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
     already_leads = observed.leads(node)
     if hands_over and _lacks_quorum(observed):
         pre_vote = True  # a pre-vote finds out whether the silent voters run, and raises no term if they do not
-    challenges = not pre_vote and not already_leads
-    is_forced = challenges and hands_over
-    deposes = challenges and observed.leader is not None
-    asks_leader = is_forced and deposes
+    is_forced = hands_over and not pre_vote and not already_leads
+    starts_with_handover = is_forced and observed.leader is not None
 
     def send() -> ActionReply:
         try:
-            if asks_leader:
+            if starts_with_handover:
                 return force_election(session, observed, node)
             expect = expectation(status) if observed.leader is not None else None
             with explaining_blank(observed, status):
@@ -48,24 +46,24 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
             raise
 
     def seen(after: Observation) -> str | None:
-        now = after.status(node)
-        return f"node {node} leads term {now.term}" if now is not None and now.leads else None
+        candidate = after.status(node)
+        if candidate is not None and candidate.leads:
+            return f"node {node} leads term {candidate.term}"
+        return None
 
-    steps = _handover_steps(observed, node) if asks_leader else _campaign_steps(observed, node, pre_vote=pre_vote)
-    rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
-    manner = "" if pre_vote or asks_leader else " without a pre-vote"
-    if already_leads:
-        tier = Tier.MILD
-    elif deposes:
-        tier = Tier.SEVERE
+    if starts_with_handover:
+        steps = _handover_steps(observed, node)
+        manner = ""
     else:
-        tier = Tier.MODERATE
+        steps = _campaign_steps(observed, node, pre_vote=pre_vote)
+        manner = "" if pre_vote else " without a pre-vote"
+    rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
     return Action(
         name="elect",
         what=f"start an election on node {node} of cluster {observed.cluster}{manner}",
         node=node,
         requested=requests.Elect(pre_vote),
-        tier=tier,
+        tier=_tier(observed, node, pre_vote=pre_vote),
         has_work=not already_leads,
         cluster=observed.cluster,
         send=send,
@@ -73,6 +71,13 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
         findings=[*rules, *foreseen(session, observed, status, pre_vote=pre_vote)],
         steps=steps,
     )
+
+
+def _tier(observed: Observation, node: int, *, pre_vote: bool) -> Tier:
+    if observed.leads(node):
+        return Tier.MILD
+    deposes_leader = observed.leader is not None and not pre_vote
+    return Tier.SEVERE if deposes_leader else Tier.MODERATE
 
 
 def _lacks_quorum(observed: Observation) -> bool:
@@ -107,22 +112,29 @@ def _campaign_steps(observed: Observation, node: int, *, pre_vote: bool) -> list
 
 def _defeat(session: Session, error: CtlError, before: Observation, node: int, *, is_forced: bool) -> CtlError:
     """Return the error of a lost election. The node knows only its votes, so the cause comes from a new poll."""
-    after = before
-    with suppress(CtlError):
-        has_deposed = before.leader is not None and error.code == "election_lost"
-        after = session.observe_with_leader() if has_deposed else session.observe(last=before)
-    code = error.code
+    after = _observe_after_defeat(session, error, before)
     message = f"node {node} was not elected: {error.message}"
     if _lacks_quorum(after) and error.leader is None:
         _why, hint = no_leader(after)
-        code = "no_quorum"
         message = f"node {node} was not elected, because there is no quorum: {voters_up(after)}"
-    elif after.leader is None:
-        hint = _without_leader(after, node)
-    else:
-        hint = see("doctor") if is_forced else how_to_elect(after, node)
-        if after.leader.term > before.term:
-            message += f"; node {after.leader.node_id} now leads term {after.leader.term}"
+        return _reworded(error, "no_quorum", message, hint)
+    if after.leader is None:
+        return _reworded(error, error.code, message, _without_leader(after, node))
+    if after.leader.term > before.term:
+        message += f"; node {after.leader.node_id} now leads term {after.leader.term}"
+    return _reworded(error, error.code, message, see("doctor") if is_forced else how_to_elect(after, node))
+
+
+def _observe_after_defeat(session: Session, error: CtlError, before: Observation) -> Observation:
+    """Return a new poll, or `before` if the poll fails. If the campaign has deposed a leader, wait for the next one."""
+    has_deposed_leader = before.leader is not None and error.code == "election_lost"
+    with suppress(CtlError):
+        return session.observe_with_leader() if has_deposed_leader else session.observe(last=before)
+    return before
+
+
+def _reworded(error: CtlError, code: str, message: str, hint: Hint) -> CtlError:
+    """Return a new error with this code, message and hint, which keeps the details that the node has reported."""
     return CtlError(
         code, message, hint=hint, rule_ids=error.rule_ids, status=error.status, leader=error.leader, measured=error.measured
     )

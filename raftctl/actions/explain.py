@@ -117,9 +117,10 @@ def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requeste
 
 def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     leader = observed.leader
-    effect = ["the term increases even if the node loses"]
     if pre_vote:
         effect = ["nothing changes unless a quorum would vote for the node"]
+    else:
+        effect = ["the term increases even if the node loses"]
     undo: Hint = ""
     if leader is not None and leader.node_id != node:
         effect.append("writes pause for about one election")
@@ -130,20 +131,23 @@ def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
 
 def _snapshot(observed: Observation, node: int) -> Meaning:
     status = observed.status(node)
-    size = status.data_bytes if status is not None else None
-    free = status.free_bytes if status is not None else None
-    room = f" ({human_bytes(free)} free)" if free is not None else ""
-    text = f"at least {human_bytes(size)}" if size is not None else "the whole state machine"
+    amount = "the whole state machine"
+    if status is not None and status.data_bytes is not None:
+        amount = f"at least {human_bytes(status.data_bytes)}"
+    free_space = ""
+    if status is not None and status.free_bytes is not None:
+        free_space = f" ({human_bytes(status.free_bytes)} free)"
     return Meaning(
-        effect=[f"node {node} writes {text} to its disk{room}", "no data is sent, and no log entry is deleted"],
+        effect=[f"node {node} writes {amount} to its disk{free_space}", "no data is sent, and no log entry is deleted"],
         cases=_loss(observed, node, f"if the disk of node {node} fills up and the node fails"),
         without=[node],
     )
 
 
-def _purge_log(observed: Observation, node: int, asked: int) -> Meaning:
+def _purge_log(observed: Observation, node: int, requested_upto: int) -> Meaning:
     status = observed.status(node)
-    upto = min(asked, index_of(status.snapshot if status is not None else None))
+    snapshot = status.snapshot if status is not None else None
+    upto = min(requested_upto, index_of(snapshot))  # a node purges only the entries that its snapshot covers
     behind = _behind(status, upto)
     to_send = [full_transfer(observed, one, "it still needs deleted entries, so it gets a snapshot") for one in behind]
     effect = ["no applied data is lost; nodes that still need these entries will receive a snapshot"]
@@ -171,13 +175,13 @@ def _transfer_leader(observed: Observation, to: int) -> Meaning:
 def _allow_next_revert(observed: Observation, to: int, *, allow: bool) -> Meaning:
     if not allow:
         return Meaning(effect=["nothing else changes"], undo=Command("trigger allow-next-revert", to=to))
-    committed, others = quorum.holders(observed, without=[to])
+    committed, other_holders = quorum.holders(observed, without=[to])
     needed = in_every_majority(len(observed.membership.voters))
-    held = f"the last committed entry, {committed}, is also stored on {node_list(others)}"
-    if len(others) >= needed:
+    held = f"the last committed entry, {committed}, is also stored on {node_list(other_holders)}"
+    if len(other_holders) >= needed:
         verdict = "that is enough, because every quorum includes at least one of these nodes"
     else:
-        copies = f"only {len(others)} of the {needed} copies needed exist"
+        copies = f"only {len(other_holders)} of the {needed} copies needed exist"
         verdict = f"that is not enough: {copies}, so a second failure could lose the entry"
     return Meaning(
         effect=[held, verdict],
@@ -211,23 +215,29 @@ def _change_members(observed: Observation, action: Action) -> Meaning:
 
 def _cases_of_change(observed: Observation, voters: list[int]) -> list[Case]:
     """Return the quorum during and after a change to these voters, each also with one further failure."""
-    fails = quorum.next_to_fail(observed, voters=voters)
-    both = f"old and new voters {{{','.join(map(str, voters))}}} must both agree"
-    during = [Case(f"during the change: {both}", quorum.joint_count(observed, voters))]
-    afterwards = [Case("afterwards", quorum.count(observed, voters=voters))]
-    if fails is not None:
-        joint = quorum.joint_count(observed, voters, without=[fails])
-        during.append(Case(f"if node {fails} fails during the change", joint))
-        afterwards.append(Case(f"if node {fails} fails afterwards", quorum.count(observed, voters=voters, without=[fails])))
-    return [*during, *afterwards]
+    failing = quorum.next_to_fail(observed, voters=voters)
+    new_voters = "{" + ",".join(map(str, voters)) + "}"
+    joint_rule = f"old and new voters {new_voters} must both agree"
+    during = Case(f"during the change: {joint_rule}", quorum.joint_count(observed, voters))
+    afterwards = Case("afterwards", quorum.count(observed, voters=voters))
+    if failing is None:
+        return [during, afterwards]
+    return [
+        during,
+        Case(f"if node {failing} fails during the change", quorum.joint_count(observed, voters, without=[failing])),
+        afterwards,
+        Case(f"if node {failing} fails afterwards", quorum.count(observed, voters=voters, without=[failing])),
+    ]
 
 
 def _undo_of_change(action: Action, before: set[int], after: set[int]) -> Hint:
     """Return how to undo a change between two different sets of voters."""
-    if left := before - after:
-        again = "add it again as a learner, then" if isinstance(action.requested, requests.RemoveMember) else ""
-        return Advice(again, Command("member promote", min(left)))
-    return Command("member demote", min(after - before))
+    former_voters = before - after
+    if not former_voters:
+        return Command("member demote", min(after - before))
+    is_removal = isinstance(action.requested, requests.RemoveMember)
+    add_first = "add it again as a learner, then" if is_removal else ""
+    return Advice(add_first, Command("member promote", min(former_voters)))
 
 
 # -- shared ----------------------------------------------------------------------------------------

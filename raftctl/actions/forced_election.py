@@ -6,7 +6,7 @@ meantime. In a handover, the leader holds writes until the node has every entry 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -23,22 +23,40 @@ from raftctl.views.catch_up import show_catch_up
 HANDOVERS: Final = 3
 """How often a handover is tried. One slow sync is enough to make a handover fail."""
 _PAUSE_S: Final = 0.3
-_MAY_PASS: Final = frozenset({"transfer_timed_out", "target_lagging", "target_refused", "election_lost"})
+_TRANSIENT: Final = frozenset({"transfer_timed_out", "target_lagging", "target_refused", "election_lost"})
 """The failures of a handover after which another try may succeed."""
 _CANNOT_WIN: Final = frozenset({"target_lagging", "target_unreachable", "target_refused", "not_voter", "node_not_found"})
 """The refusals of a handover whose cause would also defeat a campaign."""
 
 
+class _FailedHandover(NamedTuple):
+    """The error of the last handover that was tried, and the poll that followed it."""
+
+    failure: CtlError
+    observed: Observation
+
+
 def force_election(session: Session, observed: Observation, node: int) -> ActionReply:
-    """Make `node` the leader. If the reply is not `observed`, the caller must watch for the effect.
+    """Make `node` the leader. If `reply.observed` is false, the caller must watch for the effect.
+
+    Args:
+        observed: The poll that the confirmed plan is based on.
 
     Raises:
-        CtlError: The cluster has changed since `observed`, the outcome of a request is unknown, the node cannot
+        CtlError: The cluster has changed since that poll, the outcome of a request is unknown, the node cannot
             win, or the campaign failed. After an unknown outcome nothing more is sent.
     """
+    outcome = _try_handovers(session, observed, node)
+    if isinstance(outcome, _FailedHandover):
+        return _campaign(session, outcome.observed, node, outcome.failure)
+    return outcome
+
+
+def _try_handovers(session: Session, observed: Observation, node: int) -> ActionReply | _FailedHandover:
+    """Ask the leader up to `HANDOVERS` times to hand over. Return the reply, or the failure that calls for a campaign."""
     elected = ActionReply(action="elect", node=node, requested={"pre_vote": False}, changed=True)
-    failure: CtlError | None = None
-    for attempt in range(HANDOVERS):
+    attempt = 1
+    while True:
         observed = _await_catch_up(session, observed, node)
         if observed.leads(node):
             return elected
@@ -47,24 +65,44 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
             return replace(reply, action=elected.action, node=node, requested=elected.requested)
         except CtlError as error:
             failure = error
-        # If leadership has moved before the first try, the confirmed plan is outdated. Later, our own try may be the cause.
-        has_moved = failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
-        is_plan_outdated = has_moved and attempt == 0
-        if failure.outcome_unknown or session.deadline.is_over or is_plan_outdated:
+
+        next_step = _after_failure(failure, attempt)
+        if next_step == "raise" or session.deadline.is_over:
             raise failure
         session.output.note(f"the handover failed: {failure.message}")
-        tries_again = (has_moved or failure.code in _MAY_PASS) and session.deadline.again(_PAUSE_S)
+        if next_step == "retry":
+            has_time_left = session.deadline.again(_PAUSE_S)  # pauses before the next poll
+            if not has_time_left:
+                next_step = "campaign"
+
         observed = session.observe_with_leader(full_timeout_for=[node])
         if observed.leads(node):  # it won after the leader had given up
             return elected
-        if not tries_again or observed.leader is None:
-            break
-    assert failure is not None
+        if next_step == "campaign" or observed.leader is None or attempt == HANDOVERS:
+            return _FailedHandover(failure, observed)
+        attempt += 1
+
+
+def _after_failure(failure: CtlError, attempt: int) -> Literal["raise", "retry", "campaign"]:
+    """Return what a failed handover calls for. The first attempt has the number 1."""
+    if failure.outcome_unknown:
+        return "raise"
+    has_leadership_moved = failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
+    if has_leadership_moved:
+        # At the first attempt, something else has moved it, so the confirmed plan is outdated.
+        # At a later attempt, an earlier handover of this command may have moved it, which the plan allows.
+        return "raise" if attempt == 1 else "retry"
+    return "retry" if failure.code in _TRANSIENT else "campaign"
+
+
+def _campaign(session: Session, observed: Observation, node: int, failure: CtlError) -> ActionReply:
+    """Start a campaign without a pre-vote, or raise the handover's `failure` if that would depose a leader in vain."""
     if has_working_leader(observed) and _cannot_win(observed, node, failure):
         failure.add_hint(f"node {node} could not win a campaign either, so none was started", see("doctor"))
         raise failure
     session.output.note(f"node {node} campaigns without a pre-vote")
-    return replace(session.engine.elect(node, pre_vote=False, expect=None, wait_s=wait_s(session)), changed=True)
+    reply = session.engine.elect(node, pre_vote=False, expect=None, wait_s=wait_s(session))
+    return replace(reply, changed=True)
 
 
 def _cannot_win(observed: Observation, node: int, failure: CtlError) -> bool:

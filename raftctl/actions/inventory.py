@@ -43,29 +43,35 @@ class Inventory(NamedTuple):
 
 def take_inventory(session: Session, folder: CertificateFolder, observed: Observation) -> Inventory:
     """Return the members, and what each other machine of the directory is."""
-    in_use = {one.node_id: one.url for one in machines_in_use(folder)}
+    urls_in_use = {machine.node_id: machine.url for machine in machines_in_use(folder)}
     notes = notes_of(folder)
-    described = {node: one.url for node, one in machines_of(folder).items()}
+    machine_urls = {node: machine.url for node, machine in machines_of(folder).items()}
     if not observed.membership.nodes:
-        unclear = {node: url for node, url in described.items() if node not in notes.former and url not in in_use.values()}
-        return Inventory(members={}, new=in_use, removed={}, unclear=unclear, answering=set())
+        return _without_members(machine_urls, urls_in_use, notes.former)
 
-    members = _member_urls(observed, folder, described, in_use)
-    urls = described | {node: url for node, url in notes.removed.items() if url}
-    others = {node: url for node, url in sorted(urls.items()) if node not in members}
-    answers = ask_nodes(session, observed, others)
-
-    former = _former_members(session, observed, notes.former, members, others, answers)
+    members = _member_urls(observed, folder, machine_urls, urls_in_use)
+    removed_urls = {node: url for node, url in notes.removed.items() if url}
+    all_urls = machine_urls | removed_urls
+    non_members = {node: url for node, url in sorted(all_urls.items()) if node not in members}
+    answers = ask_nodes(session, observed, non_members)
+    former = _former_members(session, observed, notes.former, members, non_members, answers)
 
     inventory = Inventory(members=members, new={}, removed={}, unclear={}, answering=answers.keys() & former)
-    for node, url in others.items():
+    for node, url in non_members.items():
         if node in former:
             inventory.removed[node] = url
-        elif node in in_use and _may_be_new(session, observed, node, url):
+        elif node in urls_in_use and _may_be_new(session, observed, node, url):
             inventory.new[node] = url
         else:
             inventory.unclear[node] = url
     return inventory
+
+
+def _without_members(machine_urls: Mapping[int, str], urls_in_use: dict[int, str], former: set[int]) -> Inventory:
+    """Return the inventory if no node names any members. Every machine in use then counts as new."""
+    unused = {node: url for node, url in machine_urls.items() if url not in urls_in_use.values()}
+    unclear = {node: url for node, url in unused.items() if node not in former}
+    return Inventory(members={}, new=urls_in_use, removed={}, unclear=unclear, answering=set())
 
 
 def _former_members(
@@ -73,20 +79,20 @@ def _former_members(
     observed: Observation,
     recorded: set[int],
     members: Mapping[int, str],
-    others: Mapping[int, str],
+    non_members: Mapping[int, str],
     answers: Mapping[int, NodeStatus | CtlError],
 ) -> set[int]:
     """Return the nodes for which there is evidence that they have been members. Present members may be among them.
 
     Args:
         recorded: The nodes that the directory records as former members.
-        others: The URLs of the machines that are not members.
+        non_members: The URLs of the machines that are not members.
         answers: The answers of those machines.
     """
     former = recorded | remembered_members(session, observed).keys()
     former |= {node for node, answer in answers.items() if _has_left(answer, observed)}
-    former |= _replaced_by_members(others, members)
-    if others.keys() - former:  # reading the history takes further requests
+    former |= _replaced_by_members(non_members, members)
+    if non_members.keys() - former:  # reading the history takes further requests
         former |= _removed_in_history(session, observed)
     return former
 
@@ -98,36 +104,38 @@ def is_in_context(session: Session, url: str) -> bool:
 
 def remembered_members(session: Session, observed: Observation) -> dict[int, str]:
     """Return a URL of each node that the context has ever seen in this cluster."""
-    known = last_reached(session.settings.context_name or "")
-    if known is None or known.id != observed.cluster_id:
+    remembered = last_reached(session.settings.context_name or "")
+    if remembered is None or remembered.id != observed.cluster_id:
         return {}
-    return {node: url for url, node in known.nodes.items()}
+    return {node: url for url, node in remembered.nodes.items()}
 
 
 def cluster_ids(observed: Observation) -> list[str]:
     """Return the id of the cluster, and its ids before recoveries."""
-    return sorted({observed.cluster_id, *(earlier for status in observed.of_members for earlier in status.continues)})
+    earlier_ids = {cluster_id for status in observed.of_members for cluster_id in status.continues}
+    return sorted({observed.cluster_id, *earlier_ids})
 
 
 def ask_nodes(session: Session, observed: Observation, urls: Mapping[int, str]) -> dict[int, NodeStatus | CtlError]:
-    """Return the answer of each node that still runs at its URL. URLs that now belong to a member are not asked.
+    """Return the answer of each node that still runs at its URL. URLs that now belong to a member are not asked."""
+    member_addresses = {host_and_port(address.management) for address in observed.membership.nodes.values()}
+    asked = {node: url for node, url in urls.items() if host_and_port(url) not in member_addresses}
+    if not asked:
+        return {}
+    with session.deadline.paused(), closing(session.engine_at([*asked.values()])) as client:
+        answers = client.statuses_at([*asked.values()], is_poll=True)
+    return {node: answers[url] for node, url in asked.items() if _is_answer_of(node, answers[url], observed)}
+
+
+def _is_answer_of(node: int, answer: NodeStatus | CtlError, observed: Observation) -> bool:
+    """Return whether an answer comes from this node of the observed cluster, and not from another program at its URL.
 
     A refusal of the credentials counts as the node's answer, because a removed node may have outdated tokens.
     """
-    taken = {host_and_port(address.management) for address in observed.membership.nodes.values()}
-    urls = {node: url for node, url in urls.items() if host_and_port(url) not in taken}
-    if not urls:
-        return {}
-    with session.deadline.paused(), closing(session.engine_at([*urls.values()])) as client:
-        answers = client.statuses_at([*urls.values()], is_poll=True)
-
-    def is_from(node: int, answer: NodeStatus | CtlError) -> bool:
-        if isinstance(answer, CtlError):
-            return answer.exit_code is ExitCode.AUTH
-        is_ours = answer.cluster == observed.cluster and answer.cluster_id in {"", *cluster_ids(observed)}
-        return is_ours and answer.node_id == node
-
-    return {node: answers[url] for node, url in urls.items() if is_from(node, answers[url])}
+    if isinstance(answer, CtlError):
+        return answer.exit_code is ExitCode.AUTH
+    is_of_this_cluster = answer.cluster == observed.cluster and answer.cluster_id in {"", *cluster_ids(observed)}
+    return is_of_this_cluster and answer.node_id == node
 
 
 def _has_left(answer: NodeStatus | CtlError, observed: Observation) -> bool:
@@ -141,18 +149,23 @@ def _has_left(answer: NodeStatus | CtlError, observed: Observation) -> bool:
 
 
 def _member_urls(
-    observed: Observation, folder: CertificateFolder, described: Mapping[int, str], in_use: Container[int]
+    observed: Observation, folder: CertificateFolder, machine_urls: Mapping[int, str], in_use: Container[int]
 ) -> dict[int, str]:
     """Return the URL of each member. The directory comes first, because it is the first to know that a machine has moved."""
-    return {
-        node: described[node] if node in in_use and f"node-{node}" in folder.machines else address.management
-        for node, address in observed.membership.nodes.items()
-    }
+    urls = {}
+    for node, address in observed.membership.nodes.items():
+        is_in_directory = node in in_use and f"node-{node}" in folder.machines
+        urls[node] = machine_urls[node] if is_in_directory else address.management
+    return urls
 
 
-def _replaced_by_members(others: Mapping[int, str], members: Mapping[int, str]) -> set[int]:
+def _replaced_by_members(non_members: Mapping[int, str], members: Mapping[int, str]) -> set[int]:
     """Return the nodes whose URL now belongs to a member with a higher id."""
-    return {node for node, url in others.items() if any(member > node and members[member] == url for member in members)}
+    replaced = set()
+    for node, url in non_members.items():
+        if any(member > node and member_url == url for member, member_url in members.items()):
+            replaced.add(node)
+    return replaced
 
 
 def _removed_in_history(session: Session, observed: Observation) -> set[int]:

@@ -78,9 +78,12 @@ class Keys:
         """Return `7 keys WHAT: a, b, c, d, e and 2 more, up to g`. The last key shows how far a prefix
         reaches.
         """
-        last = printable(self._last.decode("utf-8", "backslashreplace"))
-        more = f" and {self.count - _NAMES_IN_TEXT:,} more, up to {last}" if self.count > _NAMES_IN_TEXT else ""
-        return f"{counted(self.count, 'key')} {what}: {', '.join(map(printable, self.names[:_NAMES_IN_TEXT]))}{more}"
+        first_names = ", ".join(map(printable, self.names[:_NAMES_IN_TEXT]))
+        text = f"{counted(self.count, 'key')} {what}: {first_names}"
+        if self.count <= _NAMES_IN_TEXT:
+            return text
+        last_name = printable(self._last.decode("utf-8", "backslashreplace"))
+        return f"{text} and {self.count - _NAMES_IN_TEXT:,} more, up to {last_name}"
 
 
 class Changes:
@@ -136,6 +139,9 @@ def key_progress(session: Session, title: str, total: int) -> ProgressBar:
 
 class KeyWriter:
     """Carries out changes, and counts the acknowledged ones.
+
+    The work is described by a lazy iterator of *steps*: advancing it writes one batch, or deletes one part of a
+    prefix. `_carry_out` advances it, and gives each step its own `--timeout`.
 
     Attributes:
         raced: The keys that were skipped, because a client changed them after the plan was made.
@@ -197,61 +203,68 @@ class KeyWriter:
 
     def _deletions(self, prefix: bytes, upto_revision: int) -> Iterator[list[bytes]]:
         """Delete a prefix part by part, and yield the keys of each part that are too new."""
-        session = self._session
-        after: bytes | None = b""
-
-        def ask() -> Deletion:
+        after: bytes | None = b""  # None once the prefix has ended
+        while after is not None:
             try:
-                return session.engine.kv_delete_prefix(prefix, after=after or b"", upto_revision=upto_revision)
+                part = until_decided(self._session, partial(self._delete_part, prefix, after, upto_revision))
             except CtlError as error:
-                self._has_lost_reply |= error.outcome_unknown
-                raise
+                if error.status not in _NO_SUCH_ROUTE:
+                    raise
+                yield from self._deletions_by_key(prefix, upto_revision, after)
+                return
+            self._session.changes.command = ""  # only the first request is entered into the history
+            self.deleted += part.deleted
+            after = part.next
+            yield part.kept
 
+    def _delete_part(self, prefix: bytes, after: bytes, upto_revision: int) -> Deletion:
+        """Send one request to delete the keys that follow `after`, and remember if its reply is lost."""
         try:
-            while after is not None:
-                part = until_decided(session, ask)
-                session.changes.command = ""  # only the first request is entered into the history
-                self.deleted += part.deleted
-                after = part.next
-                yield part.kept
+            return self._session.engine.kv_delete_prefix(prefix, after=after, upto_revision=upto_revision)
         except CtlError as error:
-            if error.status not in _NO_SUCH_ROUTE:
-                raise
-            yield from self._deletions_by_key(prefix, upto_revision, after)
+            self._has_lost_reply |= error.outcome_unknown
+            raise
 
     def _deletions_by_key(self, prefix: bytes, upto_revision: int, after: bytes | None) -> Iterator[list[bytes]]:
         """Do the work of `_deletions` with batches of named keys, for a node that cannot delete a prefix."""
         for page in pages(self._session, prefix, "revisions", after=after):
             rows = [(key, revision) for key, _, revision in page.rows if not key.startswith(OWN_PREFIX)]
-            for batch in _batches(Change(key, None, revision) for key, revision in rows if revision <= upto_revision):
+            deletions = (Change(key, None, revision) for key, revision in rows if revision <= upto_revision)
+            for batch in _batches(deletions):
                 self._write(batch)
                 yield []  # ends a step, so that each batch gets its own timeout
             yield [key for key, revision in rows if revision > upto_revision]
 
     def _carry_out(self, steps: Iterator[None], changes: Changes, command: str, participle: str) -> None:
-        """Run the steps that write `changes`. Advancing `steps` sends one request, which gets its own `--timeout`."""
+        """Run the steps that write `changes`. If they fail or are interrupted, tell the user how far they came."""
         session = self._session
         session.changes.command = command
+        title = "deleting" if participle == "deleted" else "writing"
         try:
-            with key_progress(session, "deleting" if participle == "deleted" else "writing", changes.count) as bar:
+            with key_progress(session, title, changes.count) as bar:
                 session.deadline.restart()
                 for _ in steps:
                     session.deadline.restart()
                     bar.update(self.written + self.deleted + self.raced.count, changes.count, "keys")
                 bar.finish()
-        except (CtlError, KeyboardInterrupt) as error:
-            progress = f"{self.written + self.deleted:,} of {counted(changes.count, 'key')} are known to be {participle}"
-            if isinstance(error, CtlError):
-                error.summary += f"; {progress}"
-                if error.is_transient:
-                    error.add_hint("to finish the rest, repeat the command when the cluster takes writes")
-                elif self.written + self.deleted:
-                    error.add_hint("to finish the rest, fix the cause and repeat the command")
-                error.measured |= {"written": self.written, "deleted": self.deleted}
-            else:
-                session.output.note(f"{progress}; to finish the rest, repeat the command")
+        except CtlError as error:
+            self._add_progress_to(error, changes, participle)
+            raise
+        except KeyboardInterrupt:
+            session.output.note(f"{self._progress(changes, participle)}; to finish the rest, repeat the command")
             raise
         session.changes.seen()
+
+    def _add_progress_to(self, error: CtlError, changes: Changes, participle: str) -> None:
+        error.summary += f"; {self._progress(changes, participle)}"
+        if error.is_transient:
+            error.add_hint("to finish the rest, repeat the command when the cluster takes writes")
+        elif self.written + self.deleted:
+            error.add_hint("to finish the rest, fix the cause and repeat the command")
+        error.measured |= {"written": self.written, "deleted": self.deleted}
+
+    def _progress(self, changes: Changes, participle: str) -> str:
+        return f"{self.written + self.deleted:,} of {counted(changes.count, 'key')} are known to be {participle}"
 
     def _write(self, batch: Sequence[Change]) -> None:
         """Write a batch.
@@ -259,32 +272,35 @@ class KeyWriter:
         If a key of the batch has changed since the plan, split the batch until only that key is skipped. Also
         split a batch that is larger than a proxy allows.
         """
-        request_id = secrets.token_hex(16)
-        change = batch[0]
-        client = self._session.engine
-        # A value that is too large for JSON is sent alone, as a raw body.
-        if len(batch) == 1 and change.value is not None and change.json_bytes > _BATCH_BYTES_MAX:
-            revision = change.revision
-            send = partial(client.kv_put, change.key, change.value, revision=revision, create=revision is None)
-        else:
-            send = partial(client.kv_write_all, list(chain.from_iterable(map(_operations, batch))))
         try:
-            until_decided(self._session, partial(send, request_id=request_id))
+            self._send(batch)
         except CtlError as error:
-            if error.code == "precondition_failed" and len(batch) == 1:
-                self.raced.add(change.key)
+            if len(batch) > 1 and error.code in {"precondition_failed", "too_large"}:
+                middle = len(batch) // 2
+                self._write(batch[:middle])
+                self._write(batch[middle:])
                 return
-            may_split = len(batch) > 1 and error.code in {"precondition_failed", "too_large"}
-            if not may_split:
-                raise
-            middle = len(batch) // 2
-            self._write(batch[:middle])
-            self._write(batch[middle:])
+            if error.code == "precondition_failed":
+                self.raced.add(batch[0].key)
+                return
+            raise
+        self._session.changes.command = ""  # only the first request is entered into the history
+        deleted = sum(change.value is None for change in batch)
+        self.deleted += deleted
+        self.written += len(batch) - deleted
+
+    def _send(self, batch: Sequence[Change]) -> None:
+        """Send a batch as one atomic request, and repeat that request until its outcome is known."""
+        request_id = secrets.token_hex(16)
+        first = batch[0]
+        client = self._session.engine
+        # A value that is too large for JSON is alone in its batch, and is sent as a raw body.
+        if len(batch) == 1 and first.value is not None and first.json_bytes > _BATCH_BYTES_MAX:
+            send = partial(client.kv_put, first.key, first.value, revision=first.revision, create=first.revision is None)
         else:
-            self._session.changes.command = ""  # only the first request is entered into the history
-            deleted = sum(change.value is None for change in batch)
-            self.deleted += deleted
-            self.written += len(batch) - deleted
+            operations = list(chain.from_iterable(map(_operations, batch)))
+            send = partial(client.kv_write_all, operations)
+        until_decided(self._session, partial(send, request_id=request_id))
 
 
 def _batches(changes: Iterable[Change]) -> Iterator[list[Change]]:

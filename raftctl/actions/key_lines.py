@@ -33,9 +33,11 @@ KEY_BYTES_MAX: Final = 1024
 VALUE_BYTES_MAX: Final = 1024 * 1024
 LINE_CHARACTERS_MAX: Final = 8 * VALUE_BYTES_MAX
 """JSON may take six characters for a byte."""
-_FIRST: Final = 1
-_LAST: Final = 2
-"""The number of tabs that mark the first and the last line of an export. A single line has the sum of both."""
+_FIRST: Final = 0b01
+_LAST: Final = 0b10
+"""The number of tabs in a line is a bit mask of these two marks, so the only line of an export has three tabs."""
+_ENDING_CHARACTERS: Final = 16
+"""How much of the end of a line is searched for the tabs, so that a long line is not copied."""
 _FORM: Final = (
     """each line must be one object, such as {"key": "a", "value": "text"}; to convert an array: jq -c '.[]' FILE"""
 )
@@ -90,7 +92,7 @@ def encode_line(key: bytes, value: bytes, *, first: bool = False, last: bool = F
     line = _encode(_Line(key=key_text, key_base64=key_bytes, value=value_text, value_base64=value_bytes))
     if not first and not last:
         return line + b"\n"
-    tabs = (_FIRST if first else 0) + (_LAST if last else 0)
+    tabs = (_FIRST if first else 0) | (_LAST if last else 0)
     return line.removesuffix(b"}") + b"\t" * tabs + b"}\n"
 
 
@@ -105,7 +107,7 @@ class ExportWriter:
     def add(self, items: Iterable[tuple[bytes, bytes]]) -> None:
         ready = [*self._held, *items]
         self._held = [ready.pop()] if ready else []
-        lines = [encode_line(key, value, first=place == 0) for place, (key, value) in enumerate(ready, self.count)]
+        lines = [encode_line(key, value, first=position == 0) for position, (key, value) in enumerate(ready, self.count)]
         self._write(b"".join(lines))
         self.count += len(ready)
 
@@ -140,12 +142,12 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
         for number, text in enumerate(lines, 1):
             if text.isspace():
                 continue
-            key, value = _parsed(text, name, number, seen)
+            line = _decoded(text, name, number)
+            _count_line(seen, text)
+            key, value = _key_and_value(line, name, number)
             is_new = database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount
             if not is_new:
-                first, other = database.execute("SELECT number, value FROM lines WHERE key = ?", (key,)).fetchone()
-                if other != value:
-                    raise _wrong(name, number, f"line {first} has the same key with a different value", "remove one of them")
+                _check_repeated_key(database, key, value, name, number)
         yield from database.execute("SELECT key, value FROM lines ORDER BY key")
     except sqlite3.OperationalError as error:
         raise no_room(error) from error
@@ -154,11 +156,18 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
         database.close()
 
 
+def _check_repeated_key(database: sqlite3.Connection, key: bytes, value: bytes, name: str, number: int) -> None:
+    """Refuse the line `number` if an earlier line has its key with another value."""
+    first_number, first_value = database.execute("SELECT number, value FROM lines WHERE key = ?", (key,)).fetchone()
+    if first_value != value:
+        raise _wrong(name, number, f"line {first_number} has the same key with a different value", "remove one of them")
+
+
 def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
     """Yield the lines in whichever encoding they were saved; invalid bytes become lone surrogates."""
     try:
-        encoding, mark_bytes = encoding_of(cast("io.BufferedReader", stream).peek(4))
-        stream.read(mark_bytes)
+        encoding, byte_order_mark_size = encoding_of(cast("io.BufferedReader", stream).peek(4))
+        stream.read(byte_order_mark_size)
         text = io.TextIOWrapper(stream, encoding, "surrogateescape")
         try:
             while line := text.readline(LINE_CHARACTERS_MAX + 1):
@@ -169,22 +178,22 @@ def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
         raise usage(f"{name} cannot be read: {error}") from error
 
 
-def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[bytes, bytes]:
-    """Return the key and the value of a line, and count the line in `seen`."""
+def _decoded(text: str, name: str, number: int) -> _Line:
+    """Return the fields of the line `number` of the file `name`."""
     if len(text) > LINE_CHARACTERS_MAX:
         raise _wrong(name, number, f"the line has more than {LINE_CHARACTERS_MAX:,} characters")
     try:
-        line = _decode(text.removeprefix("\ufeff"))  # files may have been joined
+        line = _decode(text.removeprefix("\ufeff"))  # in joined files, any line may have a byte order mark
     except UnicodeError as error:
         hint = Advice("unpack the file, or save it as UTF-8", "for a backup", Command("backup restore-keys", FILE))
         raise _wrong(name, number, "the line is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
         raise _wrong(name, number, str(error)) from error
-    line = line.data or line
-    seen.keys += 1
-    if tabs := _closing_tabs(text):
-        seen.begun += bool(tabs & _FIRST)
-        seen.ended += bool(tabs & _LAST)
+    return line.data or line
+
+
+def _key_and_value(line: _Line, name: str, number: int) -> tuple[bytes, bytes]:
+    """Return the key and the value of a line, if it has both and they are within the limits."""
     key = _bytes_of(line.key_base64, line.key)
     value = _bytes_of(line.value_base64, line.value)
     if key is None or value is None:
@@ -195,13 +204,18 @@ def _parsed(text: str, name: str, number: int, seen: Completeness) -> tuple[byte
     return key, value
 
 
-def _closing_tabs(text: str) -> int:
-    """Return the number of tabs before the closing brace of a line."""
-    ending = text[-16:].rstrip()
+def _count_line(seen: Completeness, text: str) -> None:
+    """Count a line in `seen`, together with the marks that the tabs before its closing brace stand for."""
+    seen.keys += 1
+    ending = text[-_ENDING_CHARACTERS:].rstrip()
     if not ending.endswith("\t}"):
-        return 0
+        return
     before_brace = ending.removesuffix("}")
-    return len(before_brace) - len(before_brace.rstrip("\t"))
+    tabs = len(before_brace) - len(before_brace.rstrip("\t"))
+    if tabs & _FIRST:
+        seen.begun += 1
+    if tabs & _LAST:
+        seen.ended += 1
 
 
 def _bytes_of(decoded_base64: bytes | None, text: str | None) -> bytes | None:

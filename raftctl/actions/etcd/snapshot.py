@@ -63,12 +63,7 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
     if not observed.statuses:
         raise no_answer_error(observed)
     suspects = _suspects(session, observed, node) if is_worth_hashing(observed) else set()
-
-    def rank(one: NodeStatus) -> tuple[int, ...]:
-        """Order the members, best first: trusted before suspect, voter before learner, follower before leader, then by lag."""
-        return one.node_id in suspects, one.state == State.LEARNER, one.leads, -index_of(one.applied)
-
-    source = reachable_status(observed, node or min(observed.statuses, key=rank).node_id)
+    source = reachable_status(observed, node or _best_source(observed, suspects).node_id)
     if source.node_id in suspects:
         message = f"node {source.node_id} may be corrupt, and no majority confirms its data"
         if not may_differ:
@@ -78,26 +73,36 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
     return source
 
 
-def _suspects(session: Session, observed: Observation, wanted: int | None) -> set[int | None]:
+def _best_source(observed: Observation, suspects: set[int | None]) -> NodeStatus:
+    """Return the best member: trusted before suspect, voter before learner, follower before leader, then by lag."""
+
+    def drawbacks(status: NodeStatus) -> tuple[bool, bool, bool, int]:
+        is_suspect = status.node_id in suspects
+        is_learner = status.state == State.LEARNER
+        return is_suspect, is_learner, status.leads, -index_of(status.applied)
+
+    return min(observed.statuses, key=drawbacks)
+
+
+def _suspects(session: Session, observed: Observation, named_node: int | None) -> set[int | None]:
     """Return the members that may be corrupt.
 
-    If a majority has the same hash, or the hashes differ, every member that no majority confirms is a suspect. In a
-    busy cluster a hash may be missing by chance. So while there is no alarm `corrupt`, a missing hash does not count
-    against the member that the user has named (`wanted`).
-
-    Otherwise the hashes show nothing, and the suspects are the members that an alarm `corrupt` names.
+    The hashes decide if a majority has the same hash, or if they differ. Otherwise they show nothing, and the
+    suspects are the members that an alarm `corrupt` names.
     """
-    hashes, why = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
+    hashes, why_missing = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
     confirmed = agreeing(observed, hashes)
     hashes_differ = len({*hashes.values()}) > 1
-    if confirmed or hashes_differ:
-        unconfirmed: set[int | None] = {status.node_id for status in observed.statuses if status.node_id not in confirmed}
-        if wanted not in hashes and not observed.has_alarm("corrupt"):
-            unconfirmed.discard(wanted)
-        return unconfirmed
-    if is_in_doubt(observed):
-        session.output.warn(f"the data may be corrupt, and was not compared: {why or 'too few members answer'}")
-    return {alarm.node for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"}
+    if not confirmed and not hashes_differ:
+        if is_in_doubt(observed):
+            session.output.warn(f"the data may be corrupt, and was not compared: {why_missing or 'too few members answer'}")
+        return {alarm.node for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"}
+
+    unconfirmed: set[int | None] = {status.node_id for status in observed.statuses if status.node_id not in confirmed}
+    # In a busy cluster a hash may be missing by chance. Without an alarm, that is no reason to overrule the user's choice.
+    if named_node not in hashes and not observed.has_alarm("corrupt"):
+        unconfirmed.discard(named_node)
+    return unconfirmed
 
 
 def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:
@@ -155,17 +160,18 @@ def checked(pieces: Iterable[bytes], write: Callable[[bytes], object], name: str
     Raises:
         CtlError: `damaged` if the snapshot is truncated or the hash does not match.
     """
-    of_file = hashlib.sha256()
-    of_database = hashlib.sha256()
+    file_hash = hashlib.sha256()
+    database_hash = hashlib.sha256()
     tail = b""
     size = 0
     for piece in pieces:
         write(piece)
-        of_file.update(piece)
+        file_hash.update(piece)
         size += len(piece)
         tail += piece
-        of_database.update(tail[:-_HASH_BYTES])
+        database_hash.update(tail[:-_HASH_BYTES])
         tail = tail[-_HASH_BYTES:]
-    if size % _BLOCK_BYTES != _HASH_BYTES or of_database.digest() != tail:
+    is_whole_blocks_and_hash = size % _BLOCK_BYTES == _HASH_BYTES
+    if not is_whole_blocks_and_hash or database_hash.digest() != tail:
         raise CtlError("damaged", f"{name} is truncated or damaged ({size} bytes)", hint=hint)
-    return size, of_file.hexdigest()
+    return size, file_hash.hexdigest()

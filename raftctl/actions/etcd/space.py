@@ -23,7 +23,15 @@ from raftctl.output.prompt import Tier
 from raftctl.text import human_bytes, listed, printable
 
 _THRESHOLD: Final = re.compile(
-    r"(?P<number>\d{1,12}(?:\.\d{1,6})?) ?(?:(?P<percent>%)|(?P<unit>[KMG])(?P<binary>i)?B?)", re.IGNORECASE | re.ASCII
+    r"""
+    (?P<number> \d{1,12} (?:\.\d{1,6})? )
+    [ ]?
+    (?:
+        (?P<percent> % )                        # 30%
+      | (?P<unit> [KMG] ) (?P<binary> i )? B?   # 200M, 200MB, 200Mi or 200MiB
+    )
+    """,
+    re.IGNORECASE | re.ASCII | re.VERBOSE,
 )
 
 
@@ -63,19 +71,20 @@ class Threshold(NamedTuple):
         Raises:
             CtlError: `usage` if the text is not a threshold.
         """
-        found = _THRESHOLD.fullmatch(text.strip())
-        if found is None or (found["percent"] and float(found["number"]) > 100):
+        match = _THRESHOLD.fullmatch(text.strip())
+        if match is None or (match["percent"] and float(match["number"]) > 100):
             raise usage(f"--threshold {printable(text)} is neither a percentage nor a size", "write 30% or 200MiB")
-        number = float(found["number"])
-        if found["percent"]:
+        number = float(match["number"])
+        if match["percent"]:
             return cls(share=number / 100)
-        base = 1024 if found["binary"] else 1000
-        power = "KMG".index(found["unit"].upper()) + 1
+        base = 1024 if match["binary"] else 1000
+        power = "KMG".index(match["unit"].upper()) + 1
         return cls(size_bytes=int(number * base**power))
 
     def is_met_by(self, status: NodeStatus) -> bool:
         etcd = _etcd(status)
-        return etcd.size_bytes - etcd.in_use_bytes >= max(self.size_bytes, self.share * etcd.size_bytes)
+        unused_bytes = etcd.size_bytes - etcd.in_use_bytes
+        return unused_bytes >= max(self.size_bytes, self.share * etcd.size_bytes)
 
 
 def defragment(client: EtcdClient, observed: Observation, node: int | None, threshold: Threshold | None) -> list[Action]:
@@ -84,27 +93,33 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
     if node in learners:
         message = f"node {node} is a learner, which etcd does not defragment"
         raise CtlError("refused", message, hint=Advice("promote it first", Command("member promote", node)))
-    leader = observed.leader_id
     voters = [status for status in observed.of_members if status.node_id not in learners]
     chosen = [status for status in voters if node is None or status.node_id == node]
     if not chosen:
         raise CtlError("node_not_found", f"node {node} is not a member, or does not answer", hint=see("nodes"))
-    chosen.sort(key=lambda status: status.leads)  # False sorts first, so the leader comes last
-    # etcd counts space as unused only after further writes, which a full database refuses.
-    # So the threshold is ignored while a database is full.
-    is_full = observed.has_alarm("nospace")
-    if threshold is not None and not is_full:
-        chosen = [status for status in chosen if threshold.is_met_by(status)]
-    return [
-        _defragment_one(client, observed, status, transfers_first=status.node_id == leader and len(voters) > 1)
-        for status in chosen
-    ]
+    leader_last = sorted(chosen, key=lambda status: status.leads)
+    actions = []
+    for status in _worth_defragmenting(observed, leader_last, threshold):
+        transfers_first = status.node_id == observed.leader_id and len(voters) > 1
+        actions.append(_defragment_one(client, observed, status, transfers_first=transfers_first))
+    return actions
+
+
+def _worth_defragmenting(observed: Observation, voters: list[NodeStatus], threshold: Threshold | None) -> list[NodeStatus]:
+    """Return the voters that meet the threshold, or all of them while a database is full.
+
+    etcd counts space as unused only after further writes, which a full database refuses. The threshold might then
+    never be met.
+    """
+    if threshold is None or observed.has_alarm("nospace"):
+        return voters
+    return [status for status in voters if threshold.is_met_by(status)]
 
 
 def _defragment_one(client: EtcdClient, observed: Observation, status: NodeStatus, *, transfers_first: bool) -> Action:
     """Return the action for one voter. With `transfers_first`, the plan says that the voter first transfers leadership."""
     size = human_bytes(_etcd(status).size_bytes)
-    first = f"node {status.node_id} transfers leadership, then " if transfers_first else ""
+    transfer = f"node {status.node_id} transfers leadership, then " if transfers_first else ""
     return Action(
         name="defragment",
         what=f"defragment node {status.node_id} of cluster {observed.cluster}",
@@ -116,7 +131,7 @@ def _defragment_one(client: EtcdClient, observed: Observation, status: NodeStatu
         seen=lambda _after: None,
         findings=defragment_rules(observed),
         steps=[
-            f"{first}node {status.node_id} answers no requests while it rewrites its database of {size}",
+            f"{transfer}node {status.node_id} answers no requests while it rewrites its database of {size}",
             f"its disk must have {human_bytes(_etcd(status).in_use_bytes)} free for the copy",
         ],
     )
@@ -140,20 +155,26 @@ def clear_alarms(client: EtcdClient, observed: Observation) -> Action:
     )
 
 
-def _has_free_quota(observed: Observation) -> Finding:
-    full = []
+def _nearly_full_members(observed: Observation) -> list[str]:
+    """Return a phrase for each member that uses too much of its quota."""
+    phrases = []
     for status in observed.statuses:
         etcd = _etcd(status)
         if etcd.quota_bytes and etcd.in_use_bytes > QUOTA_SHARE_MAX * etcd.quota_bytes:
-            full.append(f"node {status.node_id} uses {human_bytes(etcd.in_use_bytes)} of {human_bytes(etcd.quota_bytes)}")
+            phrases.append(f"node {status.node_id} uses {human_bytes(etcd.in_use_bytes)} of {human_bytes(etcd.quota_bytes)}")
+    return phrases
+
+
+def _has_free_quota(observed: Observation) -> Finding:
+    nearly_full = _nearly_full_members(observed)
     # These alarms may block the compaction that would free space, so the rule passes while one is raised.
     # If the database is still full afterwards, etcd raises `nospace` again by itself.
     blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
     revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
     return finding(
         "space-free",
-        not full or blocks_compaction,
-        listed(full) if full else "every member has enough free quota",
+        not nearly_full or blocks_compaction,
+        listed(nearly_full) if nearly_full else "every member has enough free quota",
         f"less than {QUOTA_SHARE_MAX:.0%} of the quota in use, unless another alarm is raised",
         hint=Advice(
             Advice(Command("compact", upto=revision), "then", Command("defragment")),
@@ -164,12 +185,13 @@ def _has_free_quota(observed: Observation) -> Finding:
 
 
 def _has_equal_data(client: EtcdClient, observed: Observation) -> Finding:
-    threshold = "all members have the same data"
+    required = "all members have the same data"
     if not observed.has_alarm("corrupt"):
-        return finding("data-agrees", True, "there is no alarm of corruption", threshold, overridable=True)
+        return finding("data-agrees", True, "there is no alarm of corruption", required, overridable=True)
     voters = [status.node_id for status in observed.of_members if status.node_id in observed.membership.voters]
     silent = {node: CtlError("unreachable", "it does not answer") for node in observed.down}
-    return data_agrees({**client.digests(voters, None, wait_s=WAIT_S_MAX), **silent}, threshold, overridable=True)
+    hashes = client.digests(voters, None, wait_s=WAIT_S_MAX)
+    return data_agrees({**hashes, **silent}, required, overridable=True)
 
 
 def _etcd(status: NodeStatus) -> EtcdStatus:

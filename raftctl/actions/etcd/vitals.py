@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -32,6 +32,14 @@ _READ_FOR_S: Final = 1.0
 """The time limit for reading values. The diagnosis must not add much load to a cluster that is in trouble."""
 
 
+class _Listener(NamedTuple):
+    """A URL at which a member listens. `use` is `server` or `peer`, as in `CertificateInUse`."""
+
+    node: int | None
+    use: str
+    url: str
+
+
 def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> Vitals:
     """Return what the members report. Values that cannot be determined are left empty.
 
@@ -43,11 +51,14 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
     nodes = [status.node_id for status in observed.of_members]
     metrics = ask_each(client.metrics, nodes)
     peer_urls = _peer_urls(session, nodes)
-    is_thorough = not only_judged and (session.output.wide or session.flags.timeout is not None)
+    # With wide output or an explicit --timeout, the user asks for details even if they take long to read.
+    wants_details = session.output.wide or session.flags.timeout is not None
+    is_thorough = wants_details and not only_judged
     hashes, hashes_error = _hashes(session, observed, is_thorough=is_thorough)
+    metrics_errors = [answer.message for answer in metrics.values() if isinstance(answer, CtlError)]
     judged = Vitals(
-        metrics={node: one for node, one in metrics.items() if isinstance(one, Metrics)},
-        metrics_error=next((one.message for one in metrics.values() if isinstance(one, CtlError)), ""),
+        metrics={node: answer for node, answer in metrics.items() if isinstance(answer, Metrics)},
+        metrics_error=metrics_errors[0] if metrics_errors else "",
         certificates=_served_certificates(session, client, observed),
         peer_urls=peer_urls,
         own_options=_own_options(session),
@@ -100,11 +111,14 @@ def _usage(session: Session, observed: Observation, *, is_thorough: bool) -> tup
 
 
 def _hashes(session: Session, observed: Observation, *, is_thorough: bool) -> tuple[dict[int, str], str]:
-    """Return `EtcdClient.hashes`. A large database is read only on request, or if its data is in doubt."""
+    """Return the hash of each voter, and why any are missing.
+
+    Unless the data is in doubt, a single member is not hashed, and a large database is hashed only if `is_thorough`.
+    """
     sizes = [status.etcd.in_use_bytes for status in observed.of_members if status.etcd]
     if len(sizes) < 2 and not is_in_doubt(observed):
         return {}, ""
-    if not (is_thorough or is_worth_hashing(observed)):
+    if not is_thorough and not is_worth_hashing(observed):
         return {}, f"each member would have to read {human_bytes(max(sizes))}"
     return session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX) / 2)
 
@@ -114,20 +128,26 @@ def _own_options(session: Session) -> dict[str, str]:
 
     The result is empty if the manifest cannot be read.
     """
-    entry = session.settings.context
-    with contextlib.suppress(CtlError):
-        if entry is not None and entry.manifest:
-            options = read_manifest(path_of(entry.manifest, "manifest", config_path().parent)).options
-            return {name: value for name, value in options.items() if name in _OWN_OPTIONS}
-    return {}
+    context = session.settings.context
+    if context is None or not context.manifest:
+        return {}
+    try:
+        manifest = read_manifest(path_of(context.manifest, "manifest", config_path().parent))
+        return {name: value for name, value in manifest.options.items() if name in _OWN_OPTIONS}
+    except CtlError:
+        return {}
 
 
 def _own_certificates(session: Session) -> Iterator[CertificateInUse]:
+    """Yield the first three authorities that raftctl trusts, and its client certificate."""
     settings = session.settings
-    if settings.cacert is not None or settings.cert is not None:
-        own = read_credentials(settings.cert, settings.key, settings.cacert)
-        yield from (_in_use(None, "authority", str(settings.cacert), one) for one in own.authorities[:3])
-        yield from (_in_use(None, "client", str(settings.cert), one) for one in own.chain[:1])
+    if settings.cacert is None and settings.cert is None:
+        return
+    credentials = read_credentials(settings.cert, settings.key, settings.cacert)
+    for authority in credentials.authorities[:3]:
+        yield _in_use(None, "authority", str(settings.cacert), authority)
+    if credentials.chain:
+        yield _in_use(None, "client", str(settings.cert), credentials.chain[0])
 
 
 def _served_certificates(session: Session, client: EtcdClient, observed: Observation) -> list[CertificateInUse]:
@@ -136,20 +156,20 @@ def _served_certificates(session: Session, client: EtcdClient, observed: Observa
     Unreachable members are tried too, because an expired certificate may be why they do not answer.
     """
     settings = session.settings
-    files = Tls(settings.cacert, settings.cert, settings.key, direct=True)
-    places = [(node.node_id, "server", node.management) for node in observed.nodes]
+    tls = Tls(settings.cacert, settings.cert, settings.key, direct=True)
+    listeners = [_Listener(report.node_id, "server", report.management) for report in observed.nodes]
     for node, member in sorted(client.listed_members().items()):
         if member.peer_urls:
-            places.append((node, "peer", member.peer_urls[0]))
+            listeners.append(_Listener(node, "peer", member.peer_urls[0]))
 
-    def ask(place: tuple[int | None, str, str]) -> CertificateInUse:
-        node, use, url = place
+    def certificate_of(listener: _Listener) -> CertificateInUse:
+        node, use, url = listener
         with contextlib.suppress(NotSentError):
-            return _in_use(node, use, url, presented(url, files, settings.poll_timeout_s))
+            return _in_use(node, use, url, presented(url, tls, settings.poll_timeout_s))
         return CertificateInUse(node, use, url)
 
-    return call_all(ask, [(node, use, url) for node, use, url in places if url.startswith("https:")])
+    return call_all(certificate_of, [listener for listener in listeners if listener.url.startswith("https:")])
 
 
-def _in_use(node: int | None, use: str, where: str, one: Certificate) -> CertificateInUse:
-    return CertificateInUse(node, use, where, one.issuer, utc(one.not_before), utc(one.not_after))
+def _in_use(node: int | None, use: str, where: str, certificate: Certificate) -> CertificateInUse:
+    return CertificateInUse(node, use, where, certificate.issuer, utc(certificate.not_before), utc(certificate.not_after))
