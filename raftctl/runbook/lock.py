@@ -5,9 +5,9 @@ The key's value names the holder, the expiry, and the progress of the run. The l
 compare-and-set on the key's revision, so only one of two concurrent attempts succeeds, and a run that lost
 the lock notices at the next renewal. The lock expires if its holder dies. Rules:
 1. The lock expires by the cluster's time, which is the median of the nodes' clocks, and not by the clock of
-   an operator's machine. Version 0.1 does use the operator's clock, so a lock counts as expired only
-   `CLOCK_SKEW_S` after its expiry time.
-   If a lock expires early, its former holder notices that before the next step.
+   an operator's machine. Version 0.1 writes expiry times by the operator's clock, which may be behind. So a
+   lock counts as expired only `CLOCK_SKEW_S` after its expiry time. If a lock is still taken too early, its
+   former holder notices that before the next step.
 2. Without a quorum no run can renew or take the lock, so the present holder continues, and tries
    again.
 3. The lock keeps operators from interfering with each other. The safety of the data does not depend on the
@@ -62,11 +62,10 @@ _CLUSTER_UNWRITABLE: Final = frozenset(
     }
 )
 """Errors after which nothing was written, and no other run could write either."""
-_TRIES: Final = 5
-"""How often a run tries to take the lock."""
-_RELEASES: Final = 3
-"""How often a run tries to release the lock."""
+_TAKE_TRIES: Final = 5
+_RELEASE_TRIES: Final = 3
 _LONG_AGO: Final = dt.datetime.fromtimestamp(0, dt.UTC)
+"""The expiry time that `leave` writes, so that the lock is expired by any clock."""
 
 
 class HeldLock(msgspec.Struct, frozen=True):
@@ -84,15 +83,17 @@ class HeldLock(msgspec.Struct, frozen=True):
         )
 
     def blocking(self, cluster_id: str) -> LockHolder | None:
-        """Return the holder if the lock blocks a new run in this cluster.
-
-        A lock does not block if a restore or a recovery brought it along with the data of another cluster.
-        """
-        stage = self.holder.stage
-        is_foreign = stage is not None and "" not in {stage.cluster_id, cluster_id} and stage.cluster_id != cluster_id
-        if self.left_s <= 0 or is_foreign or is_over(self.holder.run):
+        """Return the holder if the lock blocks a new run in this cluster."""
+        if self.left_s <= 0 or self._is_of_another_cluster(cluster_id) or is_over(self.holder.run):
             return None
         return LockHolder(str(self), self.advice())
+
+    def _is_of_another_cluster(self, cluster_id: str) -> bool:
+        """Return whether a restore or a recovery brought the lock along with the data of another cluster."""
+        stage = self.holder.stage
+        if stage is None or stage.cluster_id == "" or cluster_id == "":  # an unknown id proves nothing
+            return False
+        return stage.cluster_id != cluster_id
 
     def advice(self) -> Advice:
         """Return what to do about a lock that has not expired."""
@@ -124,18 +125,24 @@ class ClusterClock:
         self._measured: tuple[dt.datetime, float] | None = None
 
     def now(self) -> dt.datetime:
-        """Return the median of the nodes' clocks.
+        """Return the median of the nodes' clocks."""
+        if self._measured is None:
+            offset_s = self._median_offset_s()
+            self._measured = dt.datetime.now(dt.UTC) + dt.timedelta(seconds=offset_s), time.monotonic()
+        cluster_time, measured_at = self._measured
+        return cluster_time + dt.timedelta(seconds=time.monotonic() - measured_at)
+
+    def _median_offset_s(self) -> float:
+        """Return how far the median of the nodes' clocks is ahead of this machine's clock.
 
         With an even number of nodes, this machine's clock is included, so that one of two clocks cannot
         decide alone.
         """
-        if self._measured is None:
-            ids = [status.node_id for status in self._client.observe().statuses]
-            ahead = [(least + most) / 2 for least, most in self._client.clocks(ids).values()]
-            offset_s = statistics.median(ahead if len(ahead) % 2 else [*ahead, 0.0])
-            self._measured = dt.datetime.now(dt.UTC) + dt.timedelta(seconds=offset_s), time.monotonic()
-        cluster_time, measured_at = self._measured
-        return cluster_time + dt.timedelta(seconds=time.monotonic() - measured_at)
+        ids = [status.node_id for status in self._client.observe().statuses]
+        offsets_s = [(least + most) / 2 for least, most in self._client.clocks(ids).values()]
+        if len(offsets_s) % 2 == 0:
+            offsets_s.append(0.0)
+        return statistics.median(offsets_s)
 
 
 def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale: bool = False) -> HeldLock | None:
@@ -150,7 +157,8 @@ def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale
     if (value := find_key(client, LOCK_KEY, "stale" if stale else "linearizable")) is None:
         return None
     holder = decode_holder(value.value)
-    return HeldLock(holder, value.revision, holder.left_s((clock or ClusterClock(client)).now()))
+    clock = clock or ClusterClock(client)
+    return HeldLock(holder, value.revision, holder.left_s(clock.now()))
 
 
 def release_finished(client: ClusterClient, held: HeldLock) -> None:
@@ -172,8 +180,8 @@ class ClusterLock:
     """The lock of one run. Not thread-safe.
 
     Args:
-        finishes: The run that this run continues. Only that run's lock is taken, and only if the lock is
-            unchanged.
+        finishes: The lock's value when the plan was made, if this run continues the run in the lock. The lock is
+            then taken only if it still has this value.
         dead: The runs of this machine whose process is gone, and whose work this run does. Their locks are
             taken at once.
     """
@@ -191,13 +199,13 @@ class ClusterLock:
         self._revision: int | None = None
         """The revision of the lock's key, or None while this run does not hold the lock."""
         self._renewed_at = 0.0
-        self._finishes = finishes
-        self._dead = dead
+        self._earlier_holder = finishes
+        self._dead_runs = dead
         self._stage: Stage | None = None
         self._has_unwritten_progress = False
         self.is_taken = False
         """Whether `take` has returned. Without a quorum, the lock may not be held even after `take`."""
-        self._unclear: CtlError | None = None
+        self._unknown_outcome: CtlError | None = None
         """The error of the last write if its outcome is unknown."""
 
     def take(self, *, force: bool = False, resuming: bool = False) -> None:
@@ -231,7 +239,7 @@ class ClusterLock:
         Both are repeated, because another write may commit in between, such as the last renewal of a dead
         process.
         """
-        for _ in range(_TRIES):
+        for _ in range(_TAKE_TRIES):
             held = self._read()
             if held is not None and held.holder.token == self._token:  # an earlier write succeeded, but its reply was lost
                 self._revision = held.revision
@@ -239,16 +247,16 @@ class ClusterLock:
             self._check_may_take(held, force=force, resuming=resuming)
             if self._put(held.revision if held is not None else None):
                 return
-        if self._unclear is not None:
-            message = f"{self._unclear.message}; the cluster lock may have been acquired, and expires within {TTL_S:g} s"
-            raise CtlError(self._unclear.code, message, hint=self._unclear.hint, rule_ids=["no-lock"])
+        if (error := self._unknown_outcome) is not None:
+            message = f"{error.message}; the cluster lock may have been acquired, and expires within {TTL_S:g} s"
+            raise CtlError(error.code, message, hint=error.hint, rule_ids=["no-lock"])
         raise CtlError("locked", "other runs keep taking the cluster lock", hint="try again", rule_ids=["no-lock"])
 
     def _check_may_take(self, held: HeldLock | None, *, force: bool, resuming: bool) -> None:
         """Raise `locked` unless this run may take the lock as it was read. `held` is None if the lock is free."""
-        if self._finishes is not None:
-            if held is None or held.holder != self._finishes:
-                message = f"run {printable(self._finishes.run)} has made progress since the plan was made"
+        if self._earlier_holder is not None:
+            if held is None or held.holder != self._earlier_holder:
+                message = f"run {printable(self._earlier_holder.run)} has made progress since the plan was made"
                 raise CtlError("locked", message, unchanged=True, hint=see("status"), rule_ids=["no-lock"])
             return
         if held is None or force:
@@ -265,9 +273,12 @@ class ClusterLock:
         A resumed run may replace its own lock: the journal's file lock guarantees that no other process of
         this machine is executing the run.
         """
+        if held.holder.run in self._dead_runs:
+            return True
+        if resuming and self._is_leftover(held.holder):
+            return True
         cluster_id = self._stage.cluster_id if self._stage is not None else ""
-        is_dead = held.holder.run in self._dead or (resuming and self._is_leftover(held.holder))
-        return is_dead or held.blocking(cluster_id) is None
+        return held.blocking(cluster_id) is None
 
     def _locked(self, held: HeldLock) -> CtlError:
         hint = Advice(held.advice(), "to take the lock now, add --override no-lock")
@@ -278,7 +289,10 @@ class ClusterLock:
         )
 
     def _put(self, revision: int | None, until: dt.datetime | None = None) -> bool:
-        """Write the key if its revision is unchanged; return whether the lock is ours."""
+        """Write the key if it still has `revision`, or create it if that is None. Return whether the write is confirmed.
+
+        `until` is the expiry time, which is `TTL_S` from now by default.
+        """
         until = until or self._clock.now() + dt.timedelta(seconds=TTL_S)
         holder = Holder(
             run=self._run_id,
@@ -298,10 +312,13 @@ class ClusterLock:
                 LOCK_KEY, value, revision=revision, create=revision is None, request_id=secrets.token_hex(16)
             )
         except CtlError as error:
-            if error.code == "precondition_failed" or error.outcome_unknown:
-                self._unclear = error if error.outcome_unknown else None
-                return False  # the next read shows the holder
-            raise
+            if error.outcome_unknown:
+                self._unknown_outcome = error
+            elif error.code == "precondition_failed":
+                self._unknown_outcome = None
+            else:
+                raise
+            return False  # the next read shows the holder
         self._revision = reply.revision
         self._renewed_at = begun
         self._has_unwritten_progress = False
@@ -326,8 +343,11 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if another run has taken the lock. The message names the new holder.
         """
-        if self._has_unwritten_progress or not self.is_held or time.monotonic() - self._renewed_at >= _RENEW_AFTER_S:
+        if self._has_unwritten_progress or not self.is_held or self._is_renewal_due():
             self.renew()
+
+    def _is_renewal_due(self) -> bool:
+        return time.monotonic() - self._renewed_at >= _RENEW_AFTER_S
 
     def renew(self) -> None:
         """Renew the lock now.
@@ -337,8 +357,7 @@ class ClusterLock:
         """
         self._has_unwritten_progress = False
         try:
-            # The lock is not held if there was no quorum when the run was resumed.
-            is_renewed = self._put(self._revision) if self.is_held else self._take_over()
+            is_renewed = self._put(self._revision) if self.is_held else self._take_late()
             if is_renewed:
                 return
             # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
@@ -351,9 +370,12 @@ class ClusterLock:
                 raise
             self._renew_soon()  # nothing shows that the lock is lost, so the run continues (rule 2)
             return
+        raise self._lost_to(held)
+
+    def _lost_to(self, held: HeldLock | None) -> CtlError:
         hint = either("when that run has ended", _continuing(self._run_id))
         message = f"this run lost the cluster lock, which is held by {held or 'an unknown run'}"
-        raise CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
+        return CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
 
     def _adopt(self, held: HeldLock) -> None:
         """Continue with a value that this process has written, although no reply has confirmed the write."""
@@ -366,8 +388,8 @@ class ClusterLock:
         """Make the next renewal due after a tenth of the usual interval."""
         self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9
 
-    def _take_over(self) -> bool:
-        """Take the lock for a resumed run; return False if another run has it."""
+    def _take_late(self) -> bool:
+        """Take the lock that `take` did not get, as the cluster accepted no writes. Return False if another run has it."""
         with ignoring("locked"):
             self._take(force=False, resuming=True)
         return self.is_held
@@ -399,7 +421,7 @@ class ClusterLock:
         """Delete the key if the lock is ours. After a lost reply the key is read again, as the next command
         may need the lock.
         """
-        for _ in range(_RELEASES):
+        for _ in range(_RELEASE_TRIES):
             try:
                 held = self._read()
                 if held is not None and is_ours(held.holder):

@@ -108,20 +108,20 @@ def _observe(session: Session, node: int, start_driver: str) -> Observation:
 
 
 def _unfinished(
-    session: Session, observed: Observation, goals: Collection[str], left: Sequence[RunFile]
+    session: Session, observed: Observation, goals: Collection[str], dead: Sequence[RunFile]
 ) -> tuple[str, RunProgress]:
     """Return the goal and the progress of the latest unfinished run on the node. Both are empty if there is none.
 
     A run whose journal is not on this machine is known only from the cluster's lock. Otherwise the run is the
-    first of `left`, the journals of the dead runs that no later run has taken over.
+    first of `dead`, the journals of the dead runs that no later run has taken over.
     """
     held = visible_lock(session, observed)
     if held is not None and not has_journal(held.holder.run):
         stage = held.holder.stage
         if stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in goals:
             return stage.goal, stage.progress
-    if left:
-        return runbook_of(left[0].began).goal, left[0].progress
+    if dead:
+        return runbook_of(dead[0].began).goal, dead[0].progress
     return "", RunProgress()
 
 
@@ -140,20 +140,30 @@ def _doubt(session: Session, observed: Observation, params: RejoinParams, progre
     """
     node = params.node
     status = observed.status(node)
-    if status is None or (status.recovering is not None and not status.cannot_start):
+    if status is None:
+        return ""
+    is_being_rebuilt = status.recovering is not None and not status.cannot_start
+    if is_being_rebuilt:
         return ""
     was_started_by_run = "start" in progress.done or "admit" in progress.done
     if status.is_damaged or status.cannot_start or (status.stopped and was_started_by_run):
         return "the node has failed since"
     if not observed.is_up(node):
         return ""
+    return _doubt_from_reading(session, params)
+
+
+def _doubt_from_reading(session: Session, params: RejoinParams) -> str:
+    """Make the node read its whole log and all its data. Return what is wrong with them, or an empty string."""
+    node = params.node
     try:
         problems = session.engine.check_log(node, wait_s=_READ_S)
     except CtlError as error:
         problems = [error.message]
     if problems:
         return f"its log fails a check: {problems[0]}"
-    if problems is None and not params.blank:  # `--blank` never wipes, so it cannot start anew
+    is_log_unchecked = problems is None
+    if is_log_unchecked and not params.blank:  # `--blank` never wipes, so it cannot start anew
         return "its version cannot check its log"
     digest = session.client.digests([node], None, wait_s=_READ_S)[node]
     return f"its data fails a check: {digest.message}" if isinstance(digest, CtlError) else ""
@@ -262,13 +272,7 @@ class _StartFirst(Rejoin):
             except CtlError as error:
                 if status_if_up(session.client, node) is None:  # a process with a stopped engine can be rebuilt
                     raise self._does_not_start(run, error) from error
-            again = poll(START_STOP_S, every_s=0.1)
-            while True:
-                observed = session.observe(full_timeout_for=[node])
-                is_accepted = observed.is_up(node) and observed.has_caught_up(node, math.inf)
-                is_decided = is_accepted or not observed.runs(node) or has_lost_vote(observed, node)
-                if is_decided or not again():
-                    return observed
+            return _await_verdict_of_leader(session, node)
 
     def _does_not_start(self, run: Run, cause: CtlError) -> CtlError:
         node = self._target
@@ -280,3 +284,14 @@ class _StartFirst(Rejoin):
         )
         message = f"node {node} cannot be rebuilt, because it does not start: {cause.message}"
         return CtlError("refused", message, hint=hint, rule_ids=["identity"])
+
+
+def _await_verdict_of_leader(session: Session, node: int) -> Observation:
+    """Poll until a started node has caught up, has stopped or has lost its vote, or until `START_STOP_S` has passed."""
+    again = poll(START_STOP_S, every_s=0.1)
+    while True:
+        observed = session.observe(full_timeout_for=[node])
+        is_accepted = observed.is_up(node) and observed.has_caught_up(node, math.inf)
+        is_decided = is_accepted or not observed.runs(node) or has_lost_vote(observed, node)
+        if is_decided or not again():
+            return observed

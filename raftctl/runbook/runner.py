@@ -86,13 +86,23 @@ class Course(enum.Enum):
     NOTHING = enum.auto()
 
 
+class Decision(NamedTuple):
+    """The result of `decide`.
+
+    Attributes:
+        run_id: The earlier run that causes the course. It is empty for `START`.
+        why: For `NOTHING`, a sentence that says why nothing is left to do.
+    """
+
+    course: Course
+    run_id: str = ""
+    why: str = ""
+
+
 def decide(
     runbook: Runbook, dead: Sequence[str], past: Sequence[PastRun], *, holds: bool, resumable: Collection[str]
-) -> tuple[Course, str, str]:
+) -> Decision:
     """Decide what a command does about earlier runs with its goal. The function is pure.
-
-    The result has three parts: the course; the id of the earlier run that causes it, or an empty string for
-    `START`; and for `NOTHING` a sentence that says why.
 
     A run that only the cluster's lock knows of is not decided here, because the lock may expire while the plan is
     made. Planning finds such a run, and the new run takes it over.
@@ -103,26 +113,26 @@ def decide(
         holds: Whether the result of a finished run would still hold.
         resumable: The dead runs that the command can continue in their own journals.
     """
-    left = []
+    without_successor = []
     for run_id in dead:
         successor = successor_of(run_id, past)
         if successor is None:
-            left.append(run_id)
+            without_successor.append(run_id)
         elif holds and successor.outcome == "done":
-            return Course.NOTHING, successor.run, successor.what_became_of(run_id)
+            return Decision(Course.NOTHING, successor.run, successor.what_became_of(run_id))
 
-    if left:
-        latest = left[0]
+    if without_successor:
+        latest = without_successor[0]
         if latest in resumable:
-            return Course.RESUME, latest, ""
+            return Decision(Course.RESUME, latest)
         if runbook.replaces_cluster:  # such a runbook judges unfinished runs by its own rules
-            return Course.START, "", ""
-        return Course.TAKE_OVER, latest, ""
+            return Decision(Course.START)
+        return Decision(Course.TAKE_OVER, latest)
 
     done = [one for one in past if one.goal == runbook.goal and one.outcome == "done"]
     if holds and runbook.happens_once and done:
-        return Course.NOTHING, done[-1].run, f"{runbook.title} was already done by {done[-1]}"
-    return Course.START, "", ""
+        return Decision(Course.NOTHING, done[-1].run, f"{runbook.title} was already done by {done[-1]}")
+    return Decision(Course.START)
 
 
 class DeadRuns(NamedTuple):
@@ -151,10 +161,10 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
             _close_taken_over(dead, past)
         session.members_before_run = dead[0].began.addresses if dead else {}
 
-        left = not_taken_over(dead, past)
+        without_successor = not_taken_over(dead, past)
         resumable = []
-        if left and _can_be_resumed_by(session, runbook, observed, left[0]):
-            resumable.append(left[0].run_id)
+        if without_successor and _can_be_resumed_by(session, runbook, observed, without_successor[0]):
+            resumable.append(without_successor[0].run_id)
         holds = bool(past) and runbook.still_holds(observed)
         course, run_id, why = decide(runbook, [file.run_id for file in dead], past, holds=holds, resumable=resumable)
 
@@ -165,25 +175,27 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
         elif course is Course.RESUME:
             _go_on(session, run_id, undo=False, typed=runbook)
         else:
-            replaced = left if course is Course.TAKE_OVER else []
+            replaced = without_successor if course is Course.TAKE_OVER else []
             planned = approve(session, runbook, replaced)
             if planned is not None:
-                _begin(session, runbook, planned, [file.run_id for file in replaced])
+                _carry_out(session, runbook, planned, [file.run_id for file in replaced])
 
 
 def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
     """Return the dead runs. Nothing is asked of the cluster if no earlier run can matter to the command."""
-    found = []
+    with_same_goal = []
     for file in unfinished_runs(None, ""):
         with suppress(CtlError):  # the journal may name a runbook of another version
             if file.next_commands and runbook_of(file.began).goal in runbook.goals:
-                found.append(file)
-    if session.explains or not (found or runbook.happens_once):
+                with_same_goal.append(file)
+    if session.explains or not (with_same_goal or runbook.happens_once):
         return DeadRuns()
     observed = session.seen or session.client.observe()
     session.check_name(session.cluster_name(observed))
-    own = [file for file in found if _is_of_cluster(session, file, observed, by_name=not runbook.needs_nodes)]
-    return DeadRuns(own, observed, visible_past_runs(session, observed) if observed.statuses else [])
+    by_name = not runbook.needs_nodes
+    of_cluster = [file for file in with_same_goal if _is_of_cluster(session, file, observed, by_name=by_name)]
+    past = visible_past_runs(session, observed) if observed.statuses else []
+    return DeadRuns(of_cluster, observed, past)
 
 
 def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by_name: bool) -> bool:
@@ -232,47 +244,79 @@ def _params_without_timeout(runbook: Runbook) -> dict[str, object]:
     return params | {"timeout_s": None, "has_timeout": None}
 
 
-def approve(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned | None:
+def approve(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> Planned | None:
     """Plan a new run, and return the plan once it is confirmed. Return None if the plan is only to be shown.
 
-    `own` has this machine's dead runs with the same goal, which the new run replaces.
+    `replaced` has the dead runs with the same goal, which the new run replaces.
     """
-    planned = _planned(session, runbook, own)
-    observed = planned.observed
-    plan = planned.plan
+    planned = _settled_plan(session, runbook, replaced)
     if session.explains:
-        explain_runbook(session, observed, runbook, plan)
+        explain_runbook(session, planned.observed, runbook, planned.plan)
         return None
 
-    other = None
-    if planned.earlier is None:
-        if runbook.rebuilds and (why := why_too_soon(session, observed, runbook.node)):
-            raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
-        other = current_run(session, observed)
-    if session.flags.dry_run and refusal(plan.findings, plan.what) is None:
+    other_run = None
+    if planned.earlier is None:  # the plan starts from the first step
+        _check_not_too_soon(session, runbook, planned.observed)
+        other_run = current_run(session, planned.observed)
+
+    if session.flags.dry_run:
+        _show_dry_run(session, runbook, planned, other_run)
+        return None
+    _confirm(session, runbook, planned, other_run)
+    return planned
+
+
+def _check_not_too_soon(session: Session, runbook: Runbook, observed: Observation) -> None:
+    """Refuse to rebuild a node if `why_too_soon` gives a reason."""
+    if runbook.rebuilds and (why := why_too_soon(session, observed, runbook.node)):
+        raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
+
+
+def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, other_run: RunSummary | None) -> None:
+    """Print the plan, and then raise the error that would refuse a real run, if there is one.
+
+    The plan is the result of a dry run, so it is printed even for a caller who lacks the role.
+    """
+    plan = planned.plan
+    if not _failed_rules(plan):
         plan = _with_broken_tools(_imagined_run(session, runbook, planned), plan)
     error = refusal(plan.findings, plan.what)
-
-    stopped = _if_stopped(other, planned)
-    if error is None and stopped is not None:
-        session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
-    if session.flags.dry_run:
-        show_plan(session, runbook, plan)
-        _check_role(session, runbook, observed, plan.what)
-    else:
-        _check_role(session, runbook, observed, plan.what)
-        announce_plan(session, plan)
-
+    if error is None:
+        _warn_of_stopped_run(session, planned, other_run)
+    show_plan(session, runbook, plan)
+    _check_role(session, runbook, planned.observed, plan.what)
     if error is not None:
-        error = naming_unfinished(_brief_refusal(session, error, plan), open_runs(session, observed), _to_finish(stopped))
-        other_run = _id_of_other_run(other, planned)
-        error.fields = {"other_run": other_run} if other_run else {}
-        raise error
-    if session.flags.dry_run:
-        return None
+        raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, other_run)
+
+
+def _confirm(session: Session, runbook: Runbook, planned: Planned, other_run: RunSummary | None) -> None:
+    """Check the caller's role, announce the plan, and get it confirmed. Raise the refusal if a rule fails."""
+    plan = planned.plan
+    error = refusal(plan.findings, plan.what)
+    if error is None:
+        _warn_of_stopped_run(session, planned, other_run)
+    _check_role(session, runbook, planned.observed, plan.what)
+    announce_plan(session, plan)
+    if error is not None:
+        raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, other_run)
     warn_of(session, plan.findings)
     session.confirm(plan.tier, plan.what, plan.cluster)
-    return planned
+
+
+def _warn_of_stopped_run(session: Session, planned: Planned, other_run: RunSummary | None) -> None:
+    stopped = _if_stopped(other_run, planned)
+    if stopped is not None:
+        session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
+
+
+def _with_other_runs(session: Session, error: CtlError, planned: Planned, other_run: RunSummary | None) -> CtlError:
+    """Return the refusal of a plan, extended by the unfinished runs that may be its cause."""
+    unfinished = open_runs(session, planned.observed)
+    how_to_finish = _to_finish(_if_stopped(other_run, planned))
+    extended = naming_unfinished(error, unfinished, how_to_finish)
+    other_id = _id_of_other_run(other_run, planned)
+    extended.fields = {"other_run": other_id} if other_id else {}
+    return extended
 
 
 def _if_stopped(other: RunSummary | None, planned: Planned) -> RunSummary | None:
@@ -303,8 +347,8 @@ def _facts_of(planned: Planned) -> Facts:
     return of_plan | inherited
 
 
-def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[str]) -> None:
-    """Carry out a confirmed plan. `dead` has the runs whose lock the new run may take at once."""
+def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_ids: Sequence[str]) -> None:
+    """Carry out a confirmed plan. `replaced_ids` has the dead runs whose lock the new run may take at once."""
     observed, plan, earlier, took_over = planned  # `earlier` is the unfinished run that this run continues, if any
     session.deadline.lift()
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
@@ -315,11 +359,11 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
             facts["took_over"] = took_over
         if _is_repair(session, runbook, observed):
             facts["repairs"] = True
-        finishes = earlier.lock.holder if earlier else None
+        earlier_holder = earlier.lock.holder if earlier else None
         lock_type = _lock_type(runbook, facts, observed)
-        lock = lock_type(session.client, journal.run_id, runbook.name, finishes, dead)
+        lock = lock_type(session.client, journal.run_id, runbook.name, earlier_holder, replaced_ids)
         run = Run(session, runbook, RunProgress(facts), session.flags.override, journal, lock)
-        run.write("run_begun", **msgspec.structs.asdict(_began(run, planned)))
+        run.write("run_begun", **msgspec.structs.asdict(_first_record(run, planned)))
         if earlier is not None:
             _inherit(run, earlier)
         try:
@@ -333,7 +377,7 @@ def _begin(session: Session, runbook: Runbook, planned: Planned, dead: Sequence[
             run.note(
                 "cannot lock the cluster, as it accepts no writes: make sure that no other operator changes its members"
             )
-        _take_over(run)
+        _record_takeover(run)
         if run.progress.undoing:
             _undo(run, lock, journal, why="the interrupted run had already begun its rollback")
         else:
@@ -386,8 +430,8 @@ def _inherit(run: Run, earlier: Takeover) -> None:
     run.show_progress()
 
 
-def _take_over(run: Run) -> None:
-    """Close the runs that this run has taken over, so that no machine resumes them."""
+def _record_takeover(run: Run) -> None:
+    """Close the runs that this run has taken over, here and in the cluster, so that no machine resumes them."""
     for run_id in run.state.took_over:
         _close(run_id, _Ending(_TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}"))
     run.remember()
@@ -402,53 +446,67 @@ def _close(run_id: str, ending: _Ending) -> None:
                 journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
 
 
-def _planned(session: Session, runbook: Runbook, own: Sequence[RunFile]) -> Planned:
-    """Make the plan. Plan again while the only failing rules are transient, or are rules that the runbook awaits.
+def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> Planned:
+    """Make the plan, and plan again while its failing rules may still come to hold. `replaced` is as for `approve`.
 
-    Before a refusal all nodes are polled with the full timeout, so that a slow node is not mistaken for a
-    dead node.
-
-    `own` is as for `approve`. Two budgets limit the waits: `settling` for transient rules, such as those that
-    fail during an election, and `starting` for the rules in `Runbook.awaits`.
+    A slow node must not be mistaken for a dead one. So if a rule fails while a node is silent, the plan is made
+    again at once, and from then on every poll waits for the full timeout.
     """
-    settling = None
     starting = Starting(session)
+    settling = None  # its time begins with the first wait
     with_full_timeout = False
-    last: Planned | None = None
-    while True:
-        if last is None:  # the command may have just polled
-            observed = session.seen or _observe(session, runbook, starting, None, fully=with_full_timeout)
-        else:
-            observed = _observe(session, runbook, starting, last.observed, fully=with_full_timeout)
-        planned = _round(session, runbook, observed, last, own)
-        failed = [item for item in planned.plan.findings if item.verdict.refuses]
-        if planned is last or not failed or session.deadline.is_over:
-            return planned
-        last = planned
+    observed = session.seen or _observe(session, runbook, starting, None, fully=False)  # the command may have polled
+    planned = _first_plan(session, runbook, observed, replaced)
 
-        # If no node of raft_engine has answered, the poll has already waited for the full timeout.
-        if not observed.statuses and session.settings.engine is not Engine.ETCD:
-            with_full_timeout = True
-        if not with_full_timeout and any(node.status is None for node in observed.nodes):
-            with_full_timeout = True
-            continue
-        if session.flags.dry_run:
-            return planned
+    while (failed := _failed_rules(planned.plan)) and not session.deadline.is_over:
+        had_full_timeout = with_full_timeout or _has_waited_for_all(session, observed)
+        needs_slow_poll = not had_full_timeout and any(node.status is None for node in observed.nodes)
+        with_full_timeout = had_full_timeout or needs_slow_poll
+        if not needs_slow_poll:
+            if session.flags.dry_run:
+                break
+            settling = settling or Settling(session, observed)
+            if not _wait_for_rules(runbook, failed, observed, settling, starting):
+                break
 
-        rules = {item.rule for item in failed}
-        settling = settling or Settling(session, observed)
-        if rules <= TRANSIENT_RULES and settling.again(observed):
-            continue
-        missing = "; ".join(item.measured for item in failed)
-        if rules <= runbook.awaits and starting.again(f": {missing}"):
-            continue
-        return planned
+        observed = _observe(session, runbook, starting, planned.observed, fully=with_full_timeout)
+        next_plan = _next_plan(session, runbook, observed, planned, replaced)
+        if next_plan is None:
+            break
+        planned = next_plan
+    return planned
+
+
+def _failed_rules(plan: Plan) -> list[Finding]:
+    return [item for item in plan.findings if item.verdict.refuses]
+
+
+def _has_waited_for_all(session: Session, observed: Observation) -> bool:
+    """Return whether a poll took the full timeout unasked, as it does if no node of raft_engine answers."""
+    return not observed.statuses and session.settings.engine is not Engine.ETCD
+
+
+def _wait_for_rules(
+    runbook: Runbook, failed: Sequence[Finding], observed: Observation, settling: Settling, starting: Starting
+) -> bool:
+    """Wait a moment if the failed rules may come to hold, and return whether to plan again.
+
+    `settling` limits the wait for transient rules, such as those that fail during an election. `starting` limits
+    the wait for the rules in `Runbook.awaits`.
+    """
+    rules = {item.rule for item in failed}
+    if rules <= TRANSIENT_RULES and settling.again(observed):
+        return True
+    missing = "; ".join(item.measured for item in failed)
+    return rules <= runbook.awaits and starting.again(f": {missing}")
 
 
 def _observe(
-    session: Session, runbook: Runbook, starting: Starting, last: Observation | None, *, fully: bool
+    session: Session, runbook: Runbook, starting: Starting, previous: Observation | None, *, fully: bool
 ) -> Observation:
     """Poll all nodes. If none answers, a runbook that awaits starting nodes polls again while `starting` has time.
+
+    If the deadline cuts the new poll short, the `previous` poll itself is returned.
 
     Raises:
         CtlError: No node answers, and the runbook needs a node that answers.
@@ -457,38 +515,50 @@ def _observe(
     while True:
         try:
             if runbook.needs_nodes:
-                return session.observe(full_timeout_for=slow, last=last)
-            return session.unless_cut_short(session.client.observe(full_timeout_for=slow), last)
+                return session.observe(full_timeout_for=slow, last=previous)
+            return session.unless_cut_short(session.client.observe(full_timeout_for=slow), previous)
         except CtlError as error:
             may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
             if not may_start or not starting.again():
                 raise
 
 
-def _round(
-    session: Session, runbook: Runbook, observed: Observation, last: Planned | None, own: Sequence[RunFile]
-) -> Planned:
-    """Plan once, and return the plan.
-
-    If the deadline has passed, a failure may only mean that a request had no time left. So the previous plan,
-    `last`, is returned if the poll was cut short, or if planning fails or is refused after the deadline.
-    """
-    if last is not None and observed is last.observed:
-        return last
+def _first_plan(session: Session, runbook: Runbook, observed: Observation, replaced: Sequence[RunFile]) -> Planned:
     session.check_name(session.cluster_name(observed))
     try:
-        planned = plan_run(session, runbook, observed, own)
+        return plan_run(session, runbook, observed, replaced)
     except CtlError as error:
-        if last is not None and session.deadline.is_over:
-            return last
-        run = current_run(session, observed)
-        is_in_the_way = run is not None and not run.running and run.command != str(runbook.command)
-        advice = _to_finish(run) if is_in_the_way else NO_ADVICE
-        raise naming_unfinished(error, open_runs(session, observed), advice) from error
-    is_refused = any(item.verdict.refuses for item in planned.plan.findings)
-    if last is not None and is_refused and session.deadline.is_over:
-        return last
+        raise _planning_error(session, runbook, observed, error) from error
+
+
+def _next_plan(
+    session: Session, runbook: Runbook, observed: Observation, previous: Planned, replaced: Sequence[RunFile]
+) -> Planned | None:
+    """Plan again for a new poll. Return None if the time has run out, so that the previous plan stands.
+
+    After the deadline, an error or a failed rule may only mean that a request had no time left.
+    """
+    was_poll_cut_short = observed is previous.observed
+    if was_poll_cut_short:
+        return None
+    session.check_name(session.cluster_name(observed))
+    try:
+        planned = plan_run(session, runbook, observed, replaced)
+    except CtlError as error:
+        if session.deadline.is_over:
+            return None
+        raise _planning_error(session, runbook, observed, error) from error
+    if _failed_rules(planned.plan) and session.deadline.is_over:
+        return None
     return planned
+
+
+def _planning_error(session: Session, runbook: Runbook, observed: Observation, error: CtlError) -> CtlError:
+    """Return an error that planning raised, extended by the unfinished runs that may be its cause."""
+    run = current_run(session, observed)
+    is_in_the_way = run is not None and not run.running and run.command != str(runbook.command)
+    advice = _to_finish(run) if is_in_the_way else NO_ADVICE
+    return naming_unfinished(error, open_runs(session, observed), advice)
 
 
 def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
@@ -503,8 +573,8 @@ def _lock_type(runbook: Runbook, facts: Facts, observed: Observation) -> type[Cl
     return ClusterLock if runbook.takes_lock(facts, observed) else NoLock
 
 
-def _began(run: Run, planned: Planned) -> RunBegun:
-    """Return the first record of the journal."""
+def _first_record(run: Run, planned: Planned) -> RunBegun:
+    """Return the record with which the journal of a new run begins."""
     session = run.session
     plan = planned.plan
     members = []
@@ -589,7 +659,8 @@ def _finish(session: Session, runbook: Runbook, journal: Journal, *, is_new: boo
         session.output.warn(problem, "once there is space", Command("runs resume", journal.run_id))
         path = None
     changed = is_new and data.get("changed", True)
-    show_receipt(session, runbook, data | fields_of_result(journal.run_id) | {"outcome": "done", "changed": changed}, path)
+    result = data | fields_of_result(journal.run_id) | {"outcome": "done", "changed": changed}
+    show_receipt(session, runbook, result, path)
 
 
 def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: str, why: str) -> None:
@@ -603,7 +674,8 @@ def _show_unchanged(session: Session, runbook: Runbook, cluster: str, run_id: st
 def _releasing(run: Run, journal: Journal, lock: ClusterLock) -> Iterator[None]:
     """Release the lock when the run ends, and print the path of the journal if the run failed.
 
-    A run that needs attention leaves its progress in the expired lock, so that another machine can continue it.
+    A run that needs attention does not delete the lock's key, but marks the lock as expired. The key then keeps
+    the run's progress, so that another machine can continue the run.
     """
     try:
         yield
@@ -752,7 +824,7 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=goes_back)
-        _take_over(run)
+        _record_takeover(run)
         if goes_back:
             _undo(run, lock, journal, why=None if undo else _why_undone(file))
         else:
@@ -808,14 +880,26 @@ def _report_ended(session: Session, runbook: Runbook, journal: Journal, file: Ru
 
 def _check_ended_as_asked(file: RunFile, *, undo: bool) -> None:
     """Refuse to resume a run that has ended without finishing, and to roll back a run that has finished."""
-    if not undo and file.outcome in {"done", _FINISHED_ELSEWHERE}:
-        return
-    if file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
-        message = str(file.records[-1].get("message"))
-        raise CtlError("refused", message, unchanged=True, hint=see("doctor"), rule_ids=["run-open"])
-    if not undo or file.outcome == "done":
-        hint = see("runs show", file.run_id)
-        raise CtlError("refused", f"run {file.run_id} has already ended ({file.outcome})", hint=hint, rule_ids=["run-open"])
+    if undo:
+        if file.outcome in {_FINISHED_ELSEWHERE, _TAKEN_OVER}:
+            raise _ended_by_another_run(file)
+        if file.outcome == "done":
+            raise _already_ended(file)
+    else:
+        if file.outcome == _TAKEN_OVER:
+            raise _ended_by_another_run(file)
+        if file.outcome not in {"done", _FINISHED_ELSEWHERE}:
+            raise _already_ended(file)
+
+
+def _ended_by_another_run(file: RunFile) -> CtlError:
+    message = str(file.records[-1].get("message"))
+    return CtlError("refused", message, unchanged=True, hint=see("doctor"), rule_ids=["run-open"])
+
+
+def _already_ended(file: RunFile) -> CtlError:
+    hint = see("runs show", file.run_id)
+    return CtlError("refused", f"run {file.run_id} has already ended ({file.outcome})", hint=hint, rule_ids=["run-open"])
 
 
 def _check_receipt(file: RunFile) -> None:
@@ -865,10 +949,10 @@ def _check_steps(run: Run, file: RunFile) -> None:
     Raises:
         CtlError: Another version of raftctl wrote the journal, with other steps.
     """
-    begun = file.began.steps
-    known = [step.name for step in run.runbook.steps()]
-    if begun != known:
-        message = f"run {file.run_id} has the steps {begun}, but this version of raftctl has {known}"
+    in_journal = file.began.steps
+    in_this_version = [step.name for step in run.runbook.steps()]
+    if in_journal != in_this_version:
+        message = f"run {file.run_id} has the steps {in_journal}, but this version of raftctl has {in_this_version}"
         hint = f"use the version of raftctl that started it: {file.began.version}"
         raise CtlError("journal_damaged", message, unchanged=True, hint=hint)
 

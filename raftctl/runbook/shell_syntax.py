@@ -17,11 +17,41 @@ from typing import Final
 
 from raftctl.errors import CtlError
 
-_WORD: Final = re.compile(r"""(?:[^\s"'\\]|\\.|"(?:\\.|[^"\\])*"|'[^']*')+""", re.DOTALL)
-_OPERATOR: Final = re.compile(r"&&?|\|\|?|\|&|;;?|[()]|#.*|\d*(?:<|>).*|&>.*", re.DOTALL)
-_NO_ARGUMENT: Final = re.compile(r"&&|\|\||\|&|&>.*|\d*>&\d|\d*>>?[/~].*")
+_WORD: Final = re.compile(
+    r"""
+    (?: [^\s"'\\]            # an ordinary character
+      | \\.                  # an escaped character
+      | "(?:\\.|[^"\\])*"    # text in double quotes, which may have escapes
+      | '[^']*'              # text in single quotes
+    )+
+    """,
+    re.DOTALL | re.VERBOSE,
+)
+"""Matches one word of a command, together with its quotes and backslashes."""
+_OPERATOR: Final = re.compile(
+    r"""
+      &&? | \|\|? | \|& | ;;?    # what separates two commands
+    | [()]                       # a subshell
+    | \#.*                       # a comment
+    | \d*(?:<|>).* | &>.*        # a redirection
+    """,
+    re.DOTALL | re.VERBOSE,
+)
+"""Matches a word that a shell would not pass to the program."""
+_NO_ARGUMENT: Final = re.compile(
+    r"""
+      && | \|\| | \|&    # what separates two commands
+    | &>.*               # a redirection of both outputs
+    | \d*>&\d            # a redirection to a descriptor, as in 2>&1
+    | \d*>>?[/~].*       # a redirection to a path, as in >/dev/null
+    """,
+    re.VERBOSE,
+)
 """Operators that no program takes as an argument."""
+_BARE_REDIRECTION: Final = re.compile(r"\d*(?:<|>>?)")
+"""Matches `<`, `>`, `2>>` and the like, whose file is the next word."""
 _EXPANSION: Final = re.compile(r"\$[A-Za-z_{(]|`")
+"""Matches the start of a variable, or of a command whose output a shell would insert."""
 _SINGLE_QUOTED: Final = re.compile(r"'[^']*'")
 _WITH_SHELL: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish"})
 """Programs that pass their arguments to a shell, which then expands the arguments."""
@@ -39,16 +69,27 @@ def check_plain(template: str, where: str) -> None:
         CtlError: `config` if the command certainly needs a shell.
     """
     words = _WORD.findall(template)
-    gaps = _WORD.split(template.strip())
-    # `gaps[n]` is the white space before `words[n]`. A line that begins with a program is a command of its own.
-    if any("\n" in gap and shutil.which(word) for gap, word in zip(gaps, words, strict=False)):
+    if _has_program_on_new_line(template, words):
         hint = "make each line a step of its own, or write sh -c '…' around all of them"
         raise CtlError("config", f"{where}: the command has several lines, but only one command can be run", hint=hint)
-    for word, following in itertools.pairwise([*_local(words), ""]):
-        starts_program = (word == "|" or _ends_command(word)) and shutil.which(following)
-        redirects = re.fullmatch(r"\d*(?:<|>>?)", word) and following.startswith(("/", "~"))
-        if starts_program or redirects or _NO_ARGUMENT.fullmatch(word):
+    for word, following in itertools.pairwise([*_local_words(words), ""]):
+        if _needs_shell(word, following):
             raise CtlError("config", f"{where}: {word} needs a shell, and commands run without one", hint=_SHELL_HINT)
+
+
+def _has_program_on_new_line(template: str, words: list[str]) -> bool:
+    """Return whether a later line begins with the name of a program, and so is meant as a command of its own."""
+    gaps_before_words = _WORD.split(template.strip())
+    return any("\n" in gap and shutil.which(word) for gap, word in zip(gaps_before_words, words, strict=False))
+
+
+def _needs_shell(word: str, following: str) -> bool:
+    """Return whether a word is certainly an operator. For `|`, `;` and `>`, only the following word shows that."""
+    if (word == "|" or _ends_command(word)) and shutil.which(following):
+        return True
+    if _BARE_REDIRECTION.fullmatch(word) and following.startswith(("/", "~")):
+        return True
+    return _NO_ARGUMENT.fullmatch(word) is not None
 
 
 def split_template(template: str, names: Collection[str], kind: str, where: str, *, is_command: bool = True) -> list[str]:
@@ -66,15 +107,26 @@ def split_template(template: str, names: Collection[str], kind: str, where: str,
     try:
         words = shlex.split(template) if is_command else [template]
         for word in words:
-            for _, name, spec, conversion in string.Formatter().parse(word):
-                if name is not None and (name not in names or spec or conversion):
-                    known = ", ".join(f"{{{known}}}" for known in sorted(names))
-                    raise CtlError("config", f"{where}: unknown {kind} {{{name}}}", hint=f"known {kind}s: {known}")
+            _check_placeholders(word, names, kind, where)
     except ValueError as error:
         raise CtlError("config", f"{where} is not a valid command: {error}", hint="quote it as for a shell") from error
     if not words:
         raise CtlError("config", f"{where} is empty")
     return words
+
+
+def _check_placeholders(word: str, names: Collection[str], kind: str, where: str) -> None:
+    """Refuse each placeholder that is not a plain `{name}` with one of `names`.
+
+    Raises:
+        ValueError: The word has malformed braces.
+    """
+    for _, name, spec, conversion in string.Formatter().parse(word):
+        if name is None:  # only literal text
+            continue
+        if name not in names or spec or conversion:
+            known = ", ".join("{" + one + "}" for one in sorted(names))
+            raise CtlError("config", f"{where}: unknown {kind} {{{name}}}", hint=f"known {kind}s: {known}")
 
 
 def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[str]:
@@ -84,7 +136,7 @@ def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[
         names: The known placeholders.
     """
     words = _WORD.findall(template)
-    shell_words = [word for word in _local(words) if _OPERATOR.fullmatch(word) or _ends_command(word)]
+    shell_words = [word for word in _local_words(words) if _OPERATOR.fullmatch(word) or _ends_command(word)]
     has_shell = any(word.rpartition("/")[2] in _WITH_SHELL for word in words)
     if not has_shell:
         shell_words += [word for word in words if _has_expansion(word)]
@@ -108,12 +160,13 @@ def _has_expansion(word: str) -> bool:
     return _EXPANSION.search(outside_quotes) is not None
 
 
-def _local(words: list[str]) -> Iterator[str]:
+def _local_words(words: list[str]) -> Iterator[str]:
     """Yield the words up to a program that sends the rest to another machine."""
     return itertools.takewhile(lambda word: word.rpartition("/")[2] not in JOINS_WORDS, words)
 
 
 def _ends_command(word: str) -> bool:
+    """Return whether a word ends with a semicolon that no backslash escapes."""
     return re.search(r"(?<!\\);$", word) is not None
 
 

@@ -1,12 +1,18 @@
 """Fills the placeholders of a command, so that no value becomes a command of its own.
 
-A command runs without a shell, but `ssh` and `sh -c` pass their arguments to a shell. There a value is quoted
-for the place where it stands: outside quotes, or inside the quotes that the template has for that shell. If
-two shells read a value, `_` replaces the characters that the shells would interpret.
+A command runs without a shell, but `ssh` and `sh -c` pass their arguments to a shell. Such arguments are a *script*.
+What becomes of a value in a script depends on where its placeholder stands, and on whose command it is:
 
-Where the template has no quotes, a parameter of a runbook is split into words, as if it were typed at a
-prompt: `curl vim` is two packages, and `~` and `*` are expanded. But no parameter can begin another command.
-A parameter that is the whole script runs as a script.
+    the placeholder stands    a driver's command (`fill`)         a runbook's command (`fill_parameters`)
+    outside quotes            quoted as one word                  split into words, as at a prompt
+    inside quotes             escaped for these quotes            escaped for these quotes
+    where two shells read it  special characters become `_`       special characters are refused
+    as the whole script       quoted as one word                  run as a script
+
+"As at a prompt" means that `curl vim` is two packages, and that `~` and `*` are expanded. A word that could begin
+another command is quoted. So only a parameter that is the whole script can add commands of its own.
+
+The row for two shells also covers scripts whose quoting this module cannot follow (see `_NESTED`).
 
 Source: POSIX.1-2017, Shell Command Language, 2.2 (quoting).
 """
@@ -26,20 +32,32 @@ _SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
 _TAKES_SCRIPT: Final = _SHELLS | {"su", "runuser", "flock"}
 """Programs that pass the argument of `-c` to a shell."""
 _SCRIPT_OPTION: Final = re.compile(r"-[A-Za-z]*c|--command")
+"""Matches `--command`, `-c`, or a group of options that ends in `c`, such as `-ec`."""
+_STARTS_SHELL: Final = _SHELLS | JOINS_WORDS | {"fish", "csh", "tcsh", "su", "runuser", "eval"}
+"""Programs and builtins that make a shell read their arguments once more."""
+_ANY_SHELL_STARTER: Final = "|".join(sorted(_STARTS_SHELL))
 _NESTED: Final = re.compile(
-    r"\$['(]|`|<<|(?<!\S)#|(?<![\w.-])(?:sh|bash|dash|zsh|ksh|fish|csh|tcsh|su|runuser|eval|ssh|autossh|pdsh|clush)(?![\w.-])"
-    r"|\bflock\s.*\s(?:-c|--command)\s"
+    rf"""
+      \$['(]                                            # $'…', which has its own escapes, or $(…)
+    | `                                                 # the older form of $(…)
+    | <<                                                # a here-document
+    | (?<!\S)\#                                         # a comment, in which quotes mean nothing
+    | (?<![\w.-]) (?:{_ANY_SHELL_STARTER}) (?![\w.-])   # such a program, but not as a part of a longer name
+    | \bflock \s.*\s (?:-c|--command) \s                # flock, which starts a shell only with this option
+    """,
+    re.VERBOSE,
 )
 """Matches constructs inside which a value is read by two shells, or by different quoting rules."""
 _HARMLESS: Final = re.compile(r"(?!-)[\w .:@%+=,/-]*")
+"""Matches a whole value that does not look like an option, and has only spaces and characters that a shell leaves alone."""
 _INTERPRETED: Final = re.compile(r"^-|[^\w .:@%+=,/-]")
+"""Matches each character that keeps a value from being `_HARMLESS`."""
 _SPECIAL_IN_DOUBLE: Final = re.compile(r'([\\"$`])')
-
-
-_WORD: Final = re.compile(r"[\w.:@%+=,/~*?\[\]$-]*")
+"""Matches each character that needs a backslash inside double quotes."""
+_SAFE_WORD: Final = re.compile(r"[\w.:@%+=,/~*?\[\]$-]*")
 """Matches a word in which a shell may expand file names and variables, but finds no command."""
 _PLACEHOLDER: Final = re.compile(r"\{\w[\w-]*\}")
-_WITH_VALUE: Final = re.compile(r"-[A-Za-z]*[BbcDEeFIiJLlmOopQRSWw]")
+_SSH_OPTION_WITH_VALUE: Final = re.compile(r"-[A-Za-z]*[BbcDEeFIiJLlmOopQRSWw]")
 """Options of ssh whose value is the next word."""
 
 
@@ -49,7 +67,7 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
     Raises:
         CtlError: `config` if two shells would read a value and interpret it.
     """
-    filled = fill(words, values, lambda text: _ScriptOfRunbook(text, where))
+    filled = fill(words, values, lambda text: _ParameterQuoter(text, where))
     # A parameter that is the whole command of `ssh` is a script, so it is not quoted.
     is_last_word_whole_command = _remote_command(words) == words[-1:]
     if is_last_word_whole_command and _PLACEHOLDER.fullmatch(words[-1]):
@@ -57,28 +75,35 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
     return filled
 
 
-def fill(words: Sequence[str], values: Mapping[str, object], script: Callable[[str], _Script] | None = None) -> list[str]:
+def fill(
+    words: Sequence[str], values: Mapping[str, object], make_quoter: Callable[[str], _Quoter] | None = None
+) -> list[str]:
     """Return the words of a command with their values.
 
     Args:
-        script: Makes the `_Script` that quotes the values in a text which a shell will read.
+        make_quoter: Makes the `_Quoter` for the text of a script.
 
     Raises:
         KeyError: A placeholder has no value.
     """
-    joined_from = _first_joined_word(words)
-    script = script or _Script
-    joined = script(" ".join(words[joined_from:]))
+    make_quoter = make_quoter or _Quoter
+    remote_from = _first_joined_word(words)
     filled: list[str] = []
-    for at, word in enumerate(words):
-        if at >= joined_from:
-            # The script must also read the space that will join this word to the next, as a backslash may escape it.
-            with_space = joined.fill(word + " ", values)
-            filled.append(with_space[:-1])
-        elif _is_script(words, at):
-            filled.append(script(word).fill(word, values))
+
+    for at, word in enumerate(words[:remote_from]):
+        if _is_script(words, at):
+            quoter = make_quoter(word)
+            filled.append(quoter.fill(word, values))
         else:
             filled.append(word.format_map(values))
+
+    # The remote words form one script, so a quote that one word opens is still open in the next.
+    remote_words = words[remote_from:]
+    remote_quoter = make_quoter(" ".join(remote_words))
+    for word in remote_words:
+        # The quoter must also read the space that will join this word to the next, as a backslash may escape it.
+        with_space = remote_quoter.fill(word + " ", values)
+        filled.append(with_space[:-1])
     return filled
 
 
@@ -133,12 +158,12 @@ def _remote_command(words: Sequence[str]) -> Sequence[str]:
     programs = [word.rpartition("/")[2] for word in words]
     at = programs.index("ssh") + 1 if "ssh" in programs else len(words)
     while at < len(words) and words[at].startswith("-"):
-        at += 2 if _WITH_VALUE.fullmatch(words[at]) else 1
-    return words[at + 1 :]
+        at += 2 if _SSH_OPTION_WITH_VALUE.fullmatch(words[at]) else 1
+    return words[at + 1 :]  # `at` is the position of the host
 
 
-class _Script:
-    """Tracks the quoting of a script as a shell reads it. `fill` must get the parts of the script in order."""
+class _Quoter:
+    """Quotes the values in one script. It follows the script's quotes as a shell does, so `fill` needs the parts in order."""
 
     def __init__(self, text: str) -> None:
         self._is_quoting_known = _NESTED.search(text) is None
@@ -184,13 +209,13 @@ class _Script:
         return shlex.quote(value)
 
 
-class _ScriptOfRunbook(_Script):
-    """A script whose values are the operator's parameters. These are split into words, and refused instead of altered."""
+class _ParameterQuoter(_Quoter):
+    """Quotes the operator's parameters in a runbook's script. They are split into words, and refused instead of altered."""
 
     def __init__(self, text: str, where: str) -> None:
         super().__init__(text)
         self._where = where
-        self._is_parameter = _PLACEHOLDER.fullmatch(text) is not None
+        self._is_one_parameter = _PLACEHOLDER.fullmatch(text) is not None
         """Whether the whole script is one parameter, which then runs as it was given."""
 
     def _for_two_shells(self, name: str, value: str) -> str:
@@ -203,6 +228,6 @@ class _ScriptOfRunbook(_Script):
         return value
 
     def _unquoted(self, value: str) -> str:
-        if self._is_parameter:
+        if self._is_one_parameter:
             return value
-        return " ".join(word if _WORD.fullmatch(word) else shlex.quote(word) for word in value.split(" "))
+        return " ".join(word if _SAFE_WORD.fullmatch(word) else shlex.quote(word) for word in value.split(" "))

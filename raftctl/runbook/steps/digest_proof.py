@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Collection, Mapping
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -36,14 +36,17 @@ ten million.
 """
 MARKS_MAX: Final = 5
 """The most marker entries to try. A node that installs a snapshot may skip a marker, but at most once or twice in a row."""
+_NEEDS_NEW_MARKER: Final = LEADER_CHANGED | {"digest_not_available", "unreachable"}
+"""Errors after which a comparison at another marker entry may succeed."""
 
 
 class Proof(msgspec.Struct, frozen=True):
     """Two state machines had this digest at this applied index. `compared_with` is the leader, or
     another voter if the node itself leads.
 
-    If `equal` is false, nothing is proved and only `compared_with` had this digest. Equal states may have different
-    digests if the nodes run different programs (`comparable` is false), or if an application encodes its own snapshots.
+    If `equal` is false, only `compared_with` had this digest. That proves neither that the states are equal nor that
+    they differ, because equal states may have different digests in two cases: the nodes run different programs
+    (`comparable` is false), or an application encodes its own snapshots (`comparable` is true).
     """
 
     index: int
@@ -97,11 +100,11 @@ def _first_proof(run: Run, target: int) -> Proof | None:
     The first comparison uses the installed database, unless the run was resumed. Each retry uses a marker entry.
     """
     again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
-    proof = _compare(run, target) if run.inherited_steps else _compare_installed(run, target)
+    proof = _compare_at_marker(run, target) if run.inherited_steps else _compare_installed(run, target)
     if proof is not None:
         return proof
     for _ in range(MARKS_MAX):
-        proof = _compare(run, target)
+        proof = _compare_at_marker(run, target)
         if proof is not None:
             return proof
         again()  # renews the lock and waits a moment; `MARKS_MAX` ends the loop, not the time
@@ -136,7 +139,7 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
     return _proof(digests, target, other=leader.node_id, leader=leader.node_id)
 
 
-def _compare(run: Run, target: int) -> Proof | None:
+def _compare_at_marker(run: Run, target: int) -> Proof | None:
     """Append a marker entry, and return the proof at that entry. Return None if another marker entry is needed."""
     begun = time.monotonic()
     try:
@@ -145,7 +148,7 @@ def _compare(run: Run, target: int) -> Proof | None:
         other = leader if leader != target else _furthest_voter(run.client.observe(), target)
         digests = digests_at(run, [other, target], mark.log_id.index)
     except CtlError as error:
-        if error.code not in LEADER_CHANGED | {"digest_not_available", "unreachable"} and not error.outcome_unknown:
+        if error.code not in _NEEDS_NEW_MARKER and not error.outcome_unknown:
             raise
         run.note(f"cannot compare the data yet, after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
@@ -192,25 +195,44 @@ def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, Diges
     digests: dict[int, DigestReply] = {}
     again = run.poll(PROOF_S, every_s=0.2)
     while True:
-        late: dict[int, CtlError] = {}
         missing = [node for node in nodes if node not in digests]
-        for node, reply in run.client.digests(missing, index, wait_s=DIGEST_WAIT_S).items():
-            if isinstance(reply, DigestReply):
-                digests[node] = reply
-            elif reply.code == "timed_out":
-                late[node] = reply
-            else:
-                raise reply
-        if not late:
+        replies = _ask_for_digests(run, missing, index)
+        digests |= replies.digests
+        if not replies.timeouts:
             return digests
-        observed = run.client.observe(full_timeout_for=late)
-        for node in late:
-            if _will_not_reach(observed, node, index or 0):
-                raise CtlError("digest_not_available", f"node {node} does not reach entry {index}")
-        first = next(iter(late.values()))
-        run.note(f"{first.message}; still waiting")
+        _check_will_reach(run, replies.timeouts, index)
+        first_timeout = next(iter(replies.timeouts.values()))
+        run.note(f"{first_timeout.message}; still waiting")
         if not again():
-            raise first
+            raise first_timeout
+
+
+class _Replies(NamedTuple):
+    """The replies to one request for digests, by node."""
+
+    digests: dict[int, DigestReply]
+    timeouts: dict[int, CtlError]
+
+
+def _ask_for_digests(run: Run, nodes: list[int], index: int | None) -> _Replies:
+    """Ask each node once, and raise the first error that is not a timeout."""
+    replies = _Replies(digests={}, timeouts={})
+    for node, reply in run.client.digests(nodes, index, wait_s=DIGEST_WAIT_S).items():
+        if isinstance(reply, DigestReply):
+            replies.digests[node] = reply
+        elif reply.code == "timed_out":
+            replies.timeouts[node] = reply
+        else:
+            raise reply
+    return replies
+
+
+def _check_will_reach(run: Run, late_nodes: Collection[int], index: int | None) -> None:
+    """Raise `digest_not_available` if waiting is useless, because one of the nodes will not apply the entry."""
+    observed = run.client.observe(full_timeout_for=late_nodes)
+    for node in late_nodes:
+        if _will_not_reach(observed, node, index or 0):
+            raise CtlError("digest_not_available", f"node {node} does not reach entry {index}")
 
 
 def _will_not_reach(observed: Observation, node: int, index: int) -> bool:

@@ -50,7 +50,7 @@ def reach(
         otherwise: The error message if the goal is not reached in time.
         told_by: The nodes whose own status shows the goal; a poll waits for them if they are slow.
         within_s: The time limit, in place of `leader_wait_s`.
-        passing: Codes of further errors that may pass, so that `act` is repeated after them.
+        passing: The codes of further errors that count as transient, so that `act` is repeated after them.
 
     Raises:
         CtlError: `not_observed` if the goal is not reached in time. An error of `act` is raised if a retry
@@ -84,7 +84,7 @@ def retry_on_leader_change(
         CtlError: The error of the last attempt.
     """
     again = run.poll(leader_wait_s(run) if within_s is None else within_s, every_s=_POLL_EVERY_S)
-    last_message = ""
+    noted_message = ""
     while True:
         try:
             return attempt()
@@ -92,14 +92,19 @@ def retry_on_leader_change(
             if not again():
                 raise
         except CtlError as error:
-            may_pass = error.code in _RETRIED or error.code in passing or (error.outcome_unknown and error.is_transient)
-            if not may_pass:
+            if not _may_retry(error, passing):
                 raise
-            if error.message != last_message:
-                last_message = error.message
+            if error.message != noted_message:
+                noted_message = error.message
                 run.note_retry(error.message)
             if not again():
                 raise
+
+
+def _may_retry(error: CtlError, transient_codes: Container[str]) -> bool:
+    if error.code in _RETRIED or error.code in transient_codes:
+        return True
+    return error.outcome_unknown and error.is_transient
 
 
 def leader_of(observed: Observation) -> NodeStatus:
