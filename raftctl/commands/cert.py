@@ -87,6 +87,13 @@ def _drop_earlier(session: Session, folder: CertificateFolder) -> None:
     session.output.show(kind, {"dropped": dropped, "changed": bool(dropped)}, [text], names=[path])
 
 
+class _TypedNode(NamedTuple):
+    """One `ID=HOST,…` of the command line."""
+
+    node_id: int
+    hosts: list[str]
+
+
 @timeout_means(None)
 def node(
     session: Session,
@@ -103,29 +110,27 @@ def node(
     If a machine has moved, pass its new address and --renew. raftctl also updates your local copy of the
     machine's node.toml, and prints the remaining steps.
     """
-    shared = [_host(text) for text in host or []]
-    typed = list(map(_parse_node, nodes))
+    shared_hosts = [_host(text) for text in host or []]
+    typed_nodes = [_parse_node(text) for text in nodes]
     folder = folder_at(session, directory)
     with folder.together():
         machines = _known_machines(folder) if renew else {}  # only a renewal can move a machine
         hosts_before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
-        made = _issue(folder, [wanted_node(node_id, [*own, *shared], days) for node_id, own in typed], renew=renew)
-        moved = _moved(machines, typed, shared)
+        wanted = [wanted_node(typed.node_id, [*typed.hosts, *shared_hosts], days) for typed in typed_nodes]
+        made = _issue(folder, wanted, renew=renew)
+        moved = _moved_machines(machines, typed_nodes, shared_hosts)
         # The raft port is known only if the machine's directory is here.
         settings_files = {one.node_id: folder.move_machine(one) for one in moved.values() if one.raft_port}
     _show_made(session, made)
-    for (node_id, own), new in zip(typed, made, strict=True):
-        lost = [name for name in hosts_before.get(node_id, ()) if name not in new.about.names]
+    for (node_id, node_hosts), new in zip(typed_nodes, made, strict=True):
+        lost_names = [name for name in hosts_before.get(node_id, ()) if name not in new.about.names]
         if node_id in moved:
             _tell_of_move(session, folder, moved[node_id], settings_files.get(node_id))
-        elif lost:
-            with_all_names = Command("cert node", f"{node_id}={','.join([*lost, *own, *shared])}", renew=True)
-            session.output.warn(
-                f"the certificate of node {node_id} no longer has the name {listed(lost)}; to keep that name",
-                folder.command(with_all_names),
-            )
+        elif lost_names:
+            _warn_of_lost_names(session, folder, node_id, lost_names, [*node_hosts, *shared_hosts])
     if renew:
-        _tell_of_nodes(session, folder, len(made) - len(moved))
+        # The steps of a move already cover the certificate of a node that has moved.
+        _tell_to_deliver_certificates(session, folder, node_count=len(made) - len(moved))
     else:
         session.output.note(
             "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "
@@ -140,22 +145,39 @@ def _known_machines(folder: CertificateFolder) -> dict[int, Machine]:
     return {}
 
 
-def _moved(machines: Mapping[int, Machine], typed: Sequence[tuple[int, list[str]]], shared: list[str]) -> dict[int, Machine]:
+def _moved_machines(
+    machines: Mapping[int, Machine], typed_nodes: Sequence[_TypedNode], shared_hosts: list[str]
+) -> dict[int, Machine]:
     """Return the machines that have moved, each with its new host.
 
     A machine has moved if hosts were typed for it, and its present host is not among them. The first typed host
-    is the new one. `shared` has the hosts of `--host`, which apply to every node.
+    is the new one. `shared_hosts` are those of `--host`, which apply to every node.
     """
     moved = {}
-    for node_id, own in typed:
-        machine = machines.get(node_id)
-        if own and machine is not None and machine.place[0] not in (*own, *shared):
-            moved[node_id] = machine._replace(host=machine_host(own[0], "HOST"))
+    for typed in typed_nodes:
+        machine = machines.get(typed.node_id)
+        if not typed.hosts or machine is None:
+            continue
+        present_host, _port = machine.place
+        if present_host not in (*typed.hosts, *shared_hosts):
+            moved[typed.node_id] = machine._replace(host=machine_host(typed.hosts[0], "HOST"))
     return moved
 
 
-def _tell_of_nodes(session: Session, folder: CertificateFolder, renewed: int) -> None:
-    if renewed:
+def _warn_of_lost_names(
+    session: Session, folder: CertificateFolder, node_id: int, lost_names: Sequence[str], typed_hosts: Sequence[str]
+) -> None:
+    """Warn that a node's new certificate lacks names that its earlier certificate had."""
+    all_names = ",".join([*lost_names, *typed_hosts])
+    session.output.warn(
+        f"the certificate of node {node_id} no longer has the name {listed(lost_names)}; to keep that name",
+        folder.command(Command("cert node", f"{node_id}={all_names}", renew=True)),
+    )
+
+
+def _tell_to_deliver_certificates(session: Session, folder: CertificateFolder, *, node_count: int) -> None:
+    """Say how new certificates reach the nodes, unless no node has got one."""
+    if node_count:
         tell_to_deliver(session, folder, "the new certificates and keys")
 
 
@@ -240,7 +262,8 @@ def _stem_to_renew(folder: CertificateFolder, name: str, stems: Sequence[str]) -
     Raises:
         CtlError: There is no such certificate, or it was revoked.
     """
-    stem = next((stem for stem in stems if owner_name(name) in {stem, stem.partition("-")[2]}), None)
+    matching = (one for one in stems if owner_name(name) in {one, _without_kind(one)})
+    stem = next(matching, None)
     if stem is None:
         hint = folder.renewing("ca") if name == "ca" else Advice("see", folder.command(Command("cert show")))
         raise CtlError("not_found_here", f"{folder.path} has no node or client {printable(name)}", hint=hint)
@@ -250,22 +273,29 @@ def _stem_to_renew(folder: CertificateFolder, name: str, stems: Sequence[str]) -
     return stem
 
 
+def _without_kind(stem: str) -> str:
+    """Return `alice` for `client-alice`, and `2` for `node-2`."""
+    return stem.partition("-")[2]
+
+
 class _Earlier(NamedTuple):
     """What is known about the certificate that a new one replaces.
 
     Attributes:
-        admitted: The names of that certificate to which the tokens file gives a role.
+        admitted_names: The names of that certificate to which the tokens file gives a role.
     """
 
     exists: bool = False
     is_revoked: bool = False
-    admitted: Sequence[str] = ()
+    admitted_names: Sequence[str] = ()
 
 
 def _earlier(folder: CertificateFolder, stem: str) -> _Earlier:
     if not folder.certificate(stem).exists():
         return _Earlier()
-    return _Earlier(exists=True, is_revoked=folder.is_revoked(stem), admitted=[line.host for line in folder.lines_of(stem)])
+    return _Earlier(
+        exists=True, is_revoked=folder.is_revoked(stem), admitted_names=[line.host for line in folder.lines_of(stem)]
+    )
 
 
 def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> None:
@@ -282,37 +312,48 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
         return
     clients = [(one, new) for one, new in zip(wanted, made, strict=True) if not one.is_node]
     for one, new in clients:
+        _tell_if_earlier_stays_refused(session, one, earlier[one.stem])
         _tell_of_access(session, folder, one, new, earlier[one.stem])
     if set(folder.tokens()) != tokens_before:
         tell_of_tokens(session, folder)
-    _tell_of_nodes(session, folder, len(made) - len(clients))
+    _tell_to_deliver_certificates(session, folder, node_count=len(made) - len(clients))
     tell_how_to_hand_over(session, folder, [new.certificate for _one, new in clients])
 
 
-def _tell_of_access(session: Session, folder: CertificateFolder, wanted: Wanted, new: Made, earlier: _Earlier) -> None:
-    """Say which certificates of a client the nodes admit from now on."""
+def _tell_if_earlier_stays_refused(session: Session, wanted: Wanted, earlier: _Earlier) -> None:
+    """Say so if the nodes refuse a client's earlier certificate, and the new certificate does not change that."""
     name = wanted.stem.removeprefix("client-")
     if earlier.is_revoked:
         session.output.note(f"The revoked certificate of {name} stays invalid.")
-    elif wanted.role and earlier.exists and not earlier.admitted:
+    elif wanted.role and earlier.exists and not earlier.admitted_names:
         session.output.note(f"The earlier certificate of {name} does not get the role, so {name} needs the new one.")
 
-    # A client's certificate has two names: that of its owner, and the same with the id of this certificate.
-    # A line of the tokens file with the first name admits every certificate of the owner. A line with the second
-    # name admits only the certificates with that id.
-    owner, credential = new.about.hosts
-    admitted_by_owner = owner in earlier.admitted
-    admitted_by_same_id = credential in earlier.admitted
-    if wanted.role and admitted_by_owner:
+
+def _tell_of_access(session: Session, folder: CertificateFolder, wanted: Wanted, new: Made, earlier: _Earlier) -> None:
+    """Say which certificates of a client the nodes admit from now on.
+
+    A client's certificate has two DNS names: that of its owner, and the same with the id of this certificate.
+    A line of the tokens file with the first name admits every certificate of the owner. A line with the second
+    name admits only the certificates with that id.
+    """
+    name = wanted.stem.removeprefix("client-")
+    name_without_id, name_with_id = new.about.hosts
+    was_admitted_without_id = name_without_id in earlier.admitted_names
+    was_admitted_with_same_id = name_with_id in earlier.admitted_names
+    if wanted.role and was_admitted_without_id:
         session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
-    elif admitted_by_owner or admitted_by_same_id:
+        return
+    if was_admitted_without_id or was_admitted_with_same_id:
         session.output.note(f"The earlier certificate of {name} stays valid until it expires or {name} is revoked.")
-    elif wanted.role:
-        tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=credential).id)
-    elif wanted.has_new_id or earlier.is_revoked or not earlier.exists:
+        return
+    if wanted.role:
+        tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=name_with_id).id)
+        return
+    is_plain_renewal = earlier.exists and not earlier.is_revoked and not wanted.has_new_id
+    if not is_plain_renewal:
         again = folder.command(Command("cert client", name, renew=True, role=Placeholder("ROLE")))
         tell(session, f"To give {name} a role, issue the certificate again:", again)
-        session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{credential}")
+        session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{name_with_id}")
 
 
 @timeout_means(None)
@@ -329,12 +370,13 @@ def show(
     For a node, show the certificate that it presents, and whether raftctl trusts it. HOST:PORT may also
     be the node's raft address.
     """
-    if file is not None and _is_address(file):
-        _show_node(session, file, path_of(str(directory or FOLDER), "--dir", code="usage") / "ca.crt")
-        return
-    files = _certificate_files(folder_at(session, directory)) if file is None else [path_of(file, "FILE", code="usage")]
-    found = [(str(path), about) for path in files for about in certificates_in(path)]
-    _show(session, found, details=file is not None)
+    if file is None:
+        _show_files(session, _certificate_files(folder_at(session, directory)), details=False)
+    elif _is_address(file):
+        authority = path_of(str(directory or FOLDER), "--dir", code="usage") / "ca.crt"
+        _show_node(session, file, authority)
+    else:
+        _show_files(session, [path_of(file, "FILE", code="usage")], details=True)
 
 
 def _certificate_files(folder: CertificateFolder) -> list[Path]:
@@ -381,8 +423,9 @@ def _show_made(session: Session, made: Sequence[Made]) -> None:
     session.output.show_items(kind, items, lines, names=[one.certificate for one in made])
 
 
-def _show(session: Session, found: Sequence[tuple[str, Certificate]], *, details: bool) -> None:
+def _show_files(session: Session, files: Sequence[Path], *, details: bool) -> None:
     """Print a table of certificates or, with `details`, every field of each certificate."""
+    found = [(str(path), about) for path in files for about in certificates_in(path)]
     items = [{"file": file, **_data(about)} for file, about in found]
     view: Sequence[Table | str] = [_table(found, wide=session.output.wide)]
     if details:
@@ -442,14 +485,14 @@ def _data(about: Certificate) -> dict[str, object]:
     }
 
 
-def _parse_node(text: str) -> tuple[int, list[str]]:
+def _parse_node(text: str) -> _TypedNode:
     """Return the id and the hosts in `1=10.0.0.1,n1.example.com`."""
     node_id, equals, hosts = text.partition("=")
     number = id_in(node_id)
     lacks_hosts = equals and not hosts.strip(", ")
     if number is None or number >= 2**63 or lacks_hosts:
         raise usage(f"{text!r} is not a valid node", "write the node's id and the address of its machine, as in 1=10.0.0.1")
-    return number, [_host(part) for part in hosts.split(",") if part.strip()]
+    return _TypedNode(number, [_host(part) for part in hosts.split(",") if part.strip()])
 
 
 def _host(text: str) -> str:

@@ -44,16 +44,14 @@ def apply(
     removed nodes are disabled. The command may be repeated.
     """
     with reporting(session):
-        is_context_missing = session.settings.context_name and session.settings.context_or_none is None
-        if not is_context_missing and session.settings.engine is Engine.ETCD:
-            raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
+        _refuse_etcd(session)
         _check_ids(keep or [], revoke or [])
         folder = folder_at(session, directory)
         if not folder.node_ids():
             hint = Advice("pass the cluster's directory with --dir", "for a new cluster", Command("cluster new", NAME, HOST))
             raise CtlError("config", f"{folder.path} has no certificates of nodes", hint=hint)
         use_context_of(session, folder)
-        if folder.machines and (session.settings.context_name or "").lower() != folder.domain:
+        if folder.machines and not _is_context_named(session, folder.domain):
             session.described_cluster = folder.domain
         nodes_by_host = {one.place[0]: one.node_id for one in machines_in_use(folder)}
         params = ApplyParams(
@@ -68,13 +66,28 @@ def apply(
     start(session, Apply(params))
 
 
+def _refuse_etcd(session: Session) -> None:
+    """Refuse a cluster of etcd.
+
+    A context that does not exist yet passes, because `use_context_of` may still derive it from the directory.
+    """
+    if session.settings.context_name and session.settings.context_or_none is None:
+        return
+    if session.settings.engine is Engine.ETCD:
+        raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
+
+
+def _is_context_named(session: Session, domain: str) -> bool:
+    return (session.settings.context_name or "").lower() == domain
+
+
 def _timers(session: Session, typed: Mapping[str, str | None], nodes_by_host: Mapping[str, int]) -> dict[str, int]:
     """Return the node of each timer whose option was given. The word `none` becomes 0."""
-    known = {"none": 0, **nodes_by_host}
+    ids_by_word = {"none": 0, **nodes_by_host}
     timers = {}
     for timer, node in typed.items():
         if node is not None:
-            timers[timer] = known[node] if node in known else session.node_id(node)
+            timers[timer] = ids_by_word[node] if node in ids_by_word else session.node_id(node)
     return timers
 
 

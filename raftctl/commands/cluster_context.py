@@ -40,9 +40,8 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
         if existing != settings.context_name:
             session.switch_context(existing)
         return
-    if folder.machines and not variable("ENDPOINT") and not _matches_without_ca(settings, folder):
-        free = [name for name in context_names(folder) if name not in read_config().contexts]
-        _derive(session, folder, free[0] if free else None)
+    if _needs_derived_context(settings, folder):
+        _derive(session, folder, _free_context_name(folder))
         return
     # The current cluster stays. This call only refuses a directory that belongs to another cluster.
     choose_folder(Settings(flags.but(context=settings.context_name)), folder.path)
@@ -70,15 +69,29 @@ def _existing_context(settings: Settings, folder: CertificateFolder) -> str | No
     return None
 
 
-def _matches_without_ca(settings: Settings, folder: CertificateFolder) -> bool:
-    """Return whether the context names one of the directory's machines, and no CA."""
-    return _shares_machine(settings, folder) and settings.cacert is None
+def _needs_derived_context(settings: Settings, folder: CertificateFolder) -> bool:
+    """Return whether a directory that has no context gets one, in place of the cluster that is current."""
+    if not folder.machines:
+        return False
+    if variable("ENDPOINT"):
+        return False
+    # A context without a CA cannot be recognised by its CA, so a shared machine is enough to keep it.
+    is_current_context_of_folder = _shares_machine(settings, folder) and settings.cacert is None
+    return not is_current_context_of_folder
+
+
+def _free_context_name(folder: CertificateFolder) -> str | None:
+    """Return the first possible name for the directory's context that is not taken, or None if all are."""
+    free_names = [name for name in context_names(folder) if name not in read_config().contexts]
+    return free_names[0] if free_names else None
 
 
 def _shares_machine(settings: Settings, folder: CertificateFolder) -> bool:
     """Return whether there is a context, and one of its endpoints is a machine of the directory."""
     places = {one.place for one in machines_of(folder).values()}
-    return settings.context_or_none is not None and not places.isdisjoint(map(host_and_port, settings.endpoints_or_none))
+    if settings.context_or_none is None:
+        return False
+    return any(host_and_port(url) in places for url in settings.endpoints_or_none)
 
 
 def _derive(session: Session, folder: CertificateFolder, name: str | None) -> None:
@@ -89,12 +102,19 @@ def _derive(session: Session, folder: CertificateFolder, name: str | None) -> No
     session.assume_context(ContextEntry(()))  # the credential of another cluster's context must not count
     entry = derived_context(folder, session.settings)
     session.assume_context(entry)
-    if session.flags.dry_run or name is None:
-        return
+    if not session.flags.dry_run and name is not None:
+        _save_and_switch(session, folder, name, entry)
+
+
+def _save_and_switch(session: Session, folder: CertificateFolder, name: str, entry: ContextEntry) -> None:
+    """Save a derived context with the addresses of the cluster's members, and use the saved context.
+
+    If it cannot be saved, the session goes on with the derived one.
+    """
     with closing(session.engine_at(entry.endpoints)) as client:
-        members = tuple(address.management for address in client.observe().membership.nodes.values())
+        member_urls = tuple(address.management for address in client.observe().membership.nodes.values())
     try:
-        add_context(name, msgspec.structs.replace(entry, endpoints=members or entry.endpoints))
+        add_context(name, msgspec.structs.replace(entry, endpoints=member_urls or entry.endpoints))
     except CtlError as error:
         session.output.warn(f"context {name} was not saved: {error.message}")
         return

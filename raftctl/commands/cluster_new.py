@@ -1,16 +1,24 @@
 """cluster new: writes one directory for each machine of a secure cluster, with everything that it
 needs.
 
-When the command is repeated, `ID=HOST` gives that node another host. A list with most of the earlier hosts,
-or with as many hosts as before (at least two), replaces the earlier list. Other hosts are additional machines.
+When the command is repeated, its hosts mean one of three things:
+
+- `ID=HOST` gives that node another host.
+- A list replaces the earlier list if it has most of the earlier hosts, or as many hosts as before (at least two).
+- Any other hosts are additional machines.
+
 Settings that were added to a `node.toml` are kept, and a directory with a node's data is never deleted.
 
 raftctl never changes the directory of a node that is already a member. You can therefore correct the host of
 an additional machine only until you add that machine to the cluster. To find out which nodes are members,
-raftctl asks the nodes. If no node reports any members, raftctl still assumes that the cluster exists if the
-context has reached it before or sets `cluster-id`. It assumes the same if a node refuses your credentials, or
-if there is no context and no node answers. The output ends with the next step, which is either `raftctl init`
-or `raftctl member add`.
+raftctl asks the nodes. If no node reports any members, raftctl still assumes that the cluster exists in each
+of these cases:
+
+- The context has reached the cluster before, or sets `cluster-id`.
+- A node refuses your credentials.
+- There is no context, and no node answers.
+
+The output ends with the next step, which is either `raftctl init` or `raftctl member add`.
 
 To change the name of the cluster, delete `certs/` and the machines' directories, run
 `raftctl context remove orders`, and start again.
@@ -76,19 +84,17 @@ def new(
     directory to add machines, or to correct a machine's address before its node joins.
     """
     _check_cluster_name(name)
-    if renew == bool(hosts):  # exactly one of the two is needed
-        example = Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3")
-        raise usage("--renew takes no hosts" if renew else "the hosts are missing", Advice("for example", example))
+    _check_hosts_or_renew(name, hosts, renew=renew)
     machines = [parse_machine(text) for text in hosts or []]
-    client = wanted_client(admin, days, "admin")
+    wanted_admin = wanted_client(admin, days, "admin")
     check_distinct(machines)
     folder = folder_at(session, directory, new=name)
     if folder.certificate("ca").exists() and folder.domain != name.lower():
-        raise _other_cluster_error(folder, client)
+        raise _other_cluster_error(folder, wanted_admin)
     if renew:
         renew_certificates(session, None, days, folder.path)
     else:
-        _write_machines(session, folder, name, machines, client)
+        _write_machines(session, folder, name, machines, wanted_admin)
 
 
 def _check_cluster_name(name: str) -> None:
@@ -101,13 +107,23 @@ def _check_cluster_name(name: str) -> None:
         )
 
 
+def _check_hosts_or_renew(name: str, hosts: Sequence[str] | None, *, renew: bool) -> None:
+    """Check that the command line has either hosts or `--renew`, but not both."""
+    example = Advice("for example", Command("cluster new", name, "10.0.0.1", "10.0.0.2", "10.0.0.3"))
+    if renew and hosts:
+        raise usage("--renew takes no hosts", example)
+    if not renew and not hosts:
+        raise usage("the hosts are missing", example)
+
+
 def _other_cluster_error(folder: CertificateFolder, admin: Wanted) -> CtlError:
     """Return the error for another cluster's directory. Deleting it is advised only if that cluster was never formed."""
     hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
     context = context_of(folder)
     if context and not _members(folder, machines_of(folder), admin):
-        places = listed(f"{place}/" for place in (folder.path, *folder.machines.values()))
-        hint = Advice(hint, f"to begin again, delete {places}, then", Command("context remove", context[0]))
+        context_name, _entry = context
+        directories = listed(f"{path}/" for path in (folder.path, *folder.machines.values()))
+        hint = Advice(hint, f"to begin again, delete {directories}, then", Command("context remove", context_name))
     return CtlError("refused", f"{folder.path} belongs to cluster {folder.domain}; nothing was written", hint=hint)
 
 
@@ -145,7 +161,17 @@ class _Changes(NamedTuple):
         return bool(self.members)
 
 
-def _changes(typed: Sequence[Machine], present: Mapping[int, Machine], members: set[int]) -> _Changes:
+def _plan_changes(
+    folder: CertificateFolder, name: str, typed: Sequence[Machine], present: Mapping[int, Machine], admin: Wanted
+) -> _Changes:
+    """Ask the nodes who is a member, and work out what the `typed` machines mean for the `present` ones.
+
+    Raises:
+        CtlError: A typed machine has the id or the address of a member.
+    """
+    members = _members(folder, present, admin) | notes_of(folder).former
+    member_machines = {node_id: present[node_id] for node_id in present.keys() & members}
+    _check_no_member_is_named(folder, name, typed, member_machines)
     named, dropped = numbered(typed, present, members)
     changed = [one for one in named if one != present.get(one.node_id)]
     affected = {one.node_id for one in (*named, *dropped)}
@@ -161,18 +187,16 @@ def _changes(typed: Sequence[Machine], present: Mapping[int, Machine], members: 
 
 def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
     """Bring the directories and the context in line with the `typed` machines, and show the result."""
-    is_first = not folder.certificate("ca").exists()
+    creates_ca = not folder.certificate("ca").exists()
     with folder.together() as before_files:
         present = machines_of(folder)
-        if not present:
+        is_new_cluster = not present
+        if is_new_cluster:
             _check_is_new(session, name)
-        members = _members(folder, present, admin) | notes_of(folder).former
-        of_members = {node_id: present[node_id] for node_id in present.keys() & members}
-        _check_no_member_is_named(folder, name, typed, of_members)
-        changes = _changes(typed, present, members)
-        if is_first:
+        changes = _plan_changes(folder, name, typed, present, admin)
+        if creates_ca:
             folder.make_authority(name)
-        if _needs_admin(folder, admin, is_new_cluster=not present):
+        if _needs_admin(folder, admin, is_new_cluster=is_new_cluster):
             folder.issue([admin])
         for one in changes.dropped:
             folder.remove_machine(one.node_id)
@@ -180,10 +204,11 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
             folder.put_machine(name, one, admin.days)
         if changes.changed:
             ignore_secrets(folder, name)
+        # The context is saved first, so that no file is written if it cannot be saved.
         before_files.append(partial(_save_context, folder, name, admin, changes, dry_run=session.flags.dry_run))
-    if not present:
+    if is_new_cluster:
         _warn_of_variable(session)
-    _show_machines(session, folder, name, changes, is_first=is_first)
+    _show_machines(session, folder, name, changes, creates_ca=creates_ca)
 
 
 def _needs_admin(folder: CertificateFolder, admin: Wanted, *, is_new_cluster: bool) -> bool:
@@ -217,9 +242,11 @@ def _check_is_new(session: Session, name: str) -> None:
 def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
     """Return the ids that are or were members. The set is empty if the cluster is not initialised.
 
-    Ids are given out in ascending order. So if a node reports members, the highest id that was ever used counts,
-    and so does every machine with a lower id. If no node does, all machines count as long as the cluster may
-    exist, because a member's directory must never be changed.
+    If a node reports members, the result is the highest id that a member has ever had, and every present id below
+    it, because ids are given out in ascending order.
+
+    If no node reports members, the cluster may exist all the same. Then every present id counts as a member, because
+    a member's directory must never be changed.
     """
     if not present:
         return set()
@@ -230,12 +257,10 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
     if any(status.membership.members for status in statuses):
         highest = _highest_id(statuses, removed, remembered)
         return {highest, *(node_id for node_id in present if node_id < highest)}
-    context_knows_cluster = remembered or (entry is not None and entry.cluster_id)
-    if context_knows_cluster or _is_denied(answers):
-        return set(present)
-    if context is None and not statuses:  # neither a context nor a node can tell whether the cluster exists
-        return set(present)
-    return set()
+    is_known_to_context = bool(remembered) or (entry is not None and bool(entry.cluster_id))
+    is_unverifiable = context is None and not statuses
+    may_exist = is_known_to_context or _is_denied(answers) or is_unverifiable
+    return set(present) if may_exist else set()
 
 
 def _is_denied(answers: Sequence[NodeStatus | CtlError]) -> bool:
@@ -261,7 +286,8 @@ def _ask_nodes(
     else:
         certificate = folder.certificate(admin.stem)
         flags = Flags(endpoint=urls, cacert=folder.certificate("ca"), cert=certificate if certificate.exists() else None)
-    with closing(Session(flags.but(engine=Engine.RAFT, request_timeout=_ANSWER_WITHIN, dry_run=True, quiet=True))) as asking:
+    flags = flags.but(engine=Engine.RAFT, request_timeout=_ANSWER_WITHIN, dry_run=True, quiet=True)
+    with closing(Session(flags)) as asking:
         try:
             with closing(asking.engine_at(urls)) as client:
                 answers = list(client.statuses_at(urls).values())
@@ -287,7 +313,8 @@ def _check_no_member_is_named(
     address.
     """
     in_use = machines_in_use(folder) if members else []
-    owners = {address: one for one in members.values() if one in in_use for address in (one.management, one.raft)}
+    current_members = [one for one in members.values() if one in in_use]
+    member_at = {address: one for one in current_members for address in (one.management, one.raft)}
     next_id = max([0, *folder.node_ids(), *notes_of(folder).former, *(one.node_id for one in typed)]) + 1
     for one in typed:
         with_next_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
@@ -299,7 +326,7 @@ def _check_no_member_is_named(
             hint = Advice("if its machine has moved", move, "for a new machine, use another id", with_next_id)
             message = f"node {one.node_id} is already part of cluster {name}; nothing was written"
             raise CtlError("refused", message, hint=hint)
-        owner = owners.get(one.management) or owners.get(one.raft)
+        owner = member_at.get(one.management) or member_at.get(one.raft)
         has_typed_id = one.node_id != 0
         if owner and not has_typed_id:
             hint = Advice(Advice("list only the new machines"), "for a new node at the same address", with_next_id)
@@ -309,15 +336,17 @@ def _check_no_member_is_named(
 
 def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: _Changes, *, dry_run: bool) -> None:
     """Add the context and make it the current one, or change its endpoints."""
-    stale = {one.place for one in changes.gone} - {one.place for one in (*changes.named, *changes.others)}
+    places_in_use = {one.place for one in (*changes.named, *changes.others)}
+    stale_places = {one.place for one in changes.gone} - places_in_use
 
     def with_new_endpoints(earlier: ContextEntry) -> ContextEntry:
-        urls = [url for url in earlier.endpoints if host_and_port(url) not in stale]
+        urls = [url for url in earlier.endpoints if host_and_port(url) not in stale_places]
         urls += [one.url for one in changes.named]
         return msgspec.structs.replace(earlier, endpoints=tuple(dict.fromkeys(urls)))
 
     if (context := context_of(folder)) is not None:
-        change_context(context[0], with_new_endpoints, dry_run=dry_run)
+        context_name, _entry = context
+        change_context(context_name, with_new_endpoints, dry_run=dry_run)
     elif not changes.is_formed and name not in read_config().contexts:
         entry = ContextEntry(
             endpoints=tuple(one.url for one in changes.others),
@@ -333,18 +362,28 @@ def _directory_of(folder: CertificateFolder, machine: Machine) -> Path:
     return folder.machines[f"node-{machine.node_id}"]
 
 
-def _show_machines(session: Session, folder: CertificateFolder, name: str, changes: _Changes, *, is_first: bool) -> None:
+def _view(session: Session, folder: CertificateFolder, name: str, changes: _Changes, *, creates_ca: bool) -> list[Part]:
+    """Return the text that says what was written, and what to do next."""
     dry_run = session.flags.dry_run
     prose = session.output.prose
     view: list[Part] = [prose(line) for line in _what_changed(folder, changes, dry_run=dry_run)]
-    if is_first:
+    if creates_ca:
         view.append(prose(f"Keep {folder.path}/ on this machine: it has the keys of the CA and of the admin."))
-    if len(changes.waiting) > len(changes.named) and not changes.gone:
+    # The user may have meant to correct a machine that is still waiting, but has added one more.
+    has_unnamed_waiting = len(changes.waiting) > len(changes.named)
+    if has_unnamed_waiting and not changes.gone:
         nodes = listed(f"{one.node_id} ({one.short})" for one in changes.waiting)
         correct = Advice("To correct a mistyped host", folder.command(Command("cluster new", name, f"ID={HOST}")))
         view += [prose(f"Nodes {nodes} are not members yet."), correct]
-    if not dry_run:
-        view += _steps_over_ssh(folder, changes) if can_be_services(changes.waiting) else _steps_by_hand(folder, changes)
+    if dry_run:
+        return view
+    if can_be_services(changes.waiting):
+        return [*view, *_steps_over_ssh(folder, changes)]
+    return [*view, *_steps_by_hand(folder, changes)]
+
+
+def _show_machines(session: Session, folder: CertificateFolder, name: str, changes: _Changes, *, creates_ca: bool) -> None:
+    view = _view(session, folder, name, changes, creates_ca=creates_ca)
     items = [
         {
             "node": one.node_id,
@@ -363,7 +402,7 @@ def _show_machines(session: Session, folder: CertificateFolder, name: str, chang
         "changed": bool(changes.changed or changes.dropped),
     }
     directories = [_directory_of(folder, one) for one in changes.named]
-    session.output.show("plan" if dry_run else "machines", data, view, items=items, names=directories)
+    session.output.show("plan" if session.flags.dry_run else "machines", data, view, items=items, names=directories)
 
 
 def _what_changed(folder: CertificateFolder, changes: _Changes, *, dry_run: bool) -> Iterator[str]:

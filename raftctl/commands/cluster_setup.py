@@ -56,32 +56,32 @@ def _init_action(session: Session, observed: Observation, members: dict[int, Add
         f"node {node_id}: raft {address.raft}, management {address.management}"
         for node_id, address in sorted(members.items())
     ]
-    already_formed = _formed(observed, members)
+    reply_without_change = _reply_if_already_formed(observed, members)
     creates_cluster = bool(members) and not observed.membership.configs
     findings = [init_rule(session, members)] if creates_cluster else []
-    replaced = replaced_clusters(session, members) if creates_cluster else []
+    replacement_findings = replaced_clusters(session, members) if creates_cluster else []
 
     def send() -> ActionReply:
-        reply = already_formed or session.engine.init(members, wait_s=wait_s(session))
+        reply = reply_without_change or session.engine.init(members, wait_s=wait_s(session))
         if reply.observed and reply.changed:
             return msgspec.structs.replace(reply, detail=_formation_text(cluster, members, reply.leader))
         return reply
 
     what = f"initialise cluster {cluster} with {node_list(sorted(members))}"
-    if replaced:
+    if replacement_findings:
         what += " again, without its data"
     return Action(
         name="init",
         what=what,
         node=observed.statuses[0].node_id,
         requested=requests.Init(sorted(members)),
-        tier=Tier.MODERATE if replaced else Tier.MILD,
-        has_work=already_formed is None,
+        tier=Tier.MODERATE if replacement_findings else Tier.MILD,
+        has_work=reply_without_change is None,
         cluster=cluster,
         send=send,
         seen=lambda after: _seen_formed(cluster, members, after),
         steps=steps,
-        findings=[*findings, *replaced],
+        findings=[*findings, *replacement_findings],
     )
 
 
@@ -91,7 +91,8 @@ def _abort_action(session: Session, observed: Observation) -> Action:
     It goes to a prepared node if there is one, because only such a node knows the members of that init.
     """
     cluster = observed.cluster
-    node = (_prepared(observed) or observed.statuses)[0].node_id
+    candidates = _prepared(observed) or observed.statuses
+    node = candidates[0].node_id
     return Action(
         name="init",
         what=f"abort the init of cluster {cluster}",
@@ -138,15 +139,17 @@ def _bind_context(session: Session) -> None:
     entry = session.settings.context
     if not name or entry is None or not session.settings.endpoints_are_of_context:
         return
-    if entry.cluster_id or recall(name) is not None:
+    is_bound = bool(entry.cluster_id) or recall(name) is not None
+    if is_bound:
         return
     answers = session.engine.statuses_at(session.settings.endpoints)
     formed = {url: one for url, one in answers.items() if isinstance(one, NodeStatus) and one.cluster_id}
-    if len({one.cluster_id for one in formed.values()}) == 1:
+    cluster_ids = {one.cluster_id for one in formed.values()}
+    if len(cluster_ids) == 1:
         ClusterIdentity(name).adopt(formed)
 
 
-def _formed(observed: Observation, members: dict[int, Address]) -> ActionReply | None:
+def _reply_if_already_formed(observed: Observation, members: dict[int, Address]) -> ActionReply | None:
     """Return the result of `init` if the cluster already has exactly these members, otherwise None."""
     membership = observed.membership
     started = all(status.is_started for status in observed.statuses)
@@ -167,14 +170,15 @@ def _members(session: Session, given: list[str]) -> dict[int, Address]:
         return ask_members(session, given)
     observed = session.client.observe(full_timeout_for=ALL_NODES)
     _check_can_form_cluster(observed)
-    advertised = {
-        node.node_id: msgspec.convert((node.raw or {}).get("advertised", {}), Address)
-        for node in observed.nodes
-        if node.node_id is not None
-    }
+    advertised = {node.node_id: _advertised_address(node) for node in observed.nodes if node.node_id is not None}
     if not all(address.raft and address.management for address in advertised.values()):
         raise usage("the nodes do not report their addresses", "give the addresses with --member ID=RAFT,URL")
     return advertised
+
+
+def _advertised_address(node: NodeReport) -> Address:
+    raw_status = node.raw or {}
+    return msgspec.convert(raw_status.get("advertised", {}), Address)
 
 
 def _check_can_form_cluster(observed: Observation) -> None:
@@ -185,14 +189,14 @@ def _check_can_form_cluster(observed: Observation) -> None:
             "refused", message, hint=Advice("give the direct address of each node", Command("init", member=[URL, URL]))
         )
 
-    wrong = next((node for node in observed.nodes if node.is_misplaced), None)
-    if wrong is not None and wrong.error is not None:
-        message = f"{wrong.management} {wrong.silence}; no cluster was formed"
-        raise CtlError("refused", message, hint=wrong.error.hint, rule_ids=[wrong.error.code])
+    misplaced = next((node for node in observed.nodes if node.is_misplaced), None)
+    if misplaced is not None and misplaced.error is not None:
+        message = f"{misplaced.management} {misplaced.silence}; no cluster was formed"
+        raise CtlError("refused", message, hint=misplaced.error.hint, rule_ids=[misplaced.error.code])
 
-    names = {node.status.cluster: node.management for node in observed.nodes if node.status is not None}
-    if len(names) > 1:
-        detail = ", ".join(f"{url} belongs to {name!r}" for name, url in sorted(names.items()))
+    urls_by_cluster = {node.status.cluster: node.management for node in observed.nodes if node.status is not None}
+    if len(urls_by_cluster) > 1:
+        detail = ", ".join(f"{url} belongs to {name!r}" for name, url in sorted(urls_by_cluster.items()))
         hint = "set the same cluster name in every node.toml, and restart the nodes that you changed"
         raise CtlError(
             "refused", f"the nodes are set up for different clusters: {detail}", hint=hint, rule_ids=["other_cluster"]
@@ -264,25 +268,29 @@ def runtime_config_set(
         f"node {chosen}: {name} {_word(on=getattr(before, name))} -> {_word(on=value)}" for name, value in flags.items()
     ]
 
-    def seen(after: Observation) -> str | None:
-        status = after.status(chosen)
-        if status is None or any(getattr(status.runtime_config, name) is not value for name, value in flags.items()):
-            return None
-        return ", ".join(f"{name} is {_word(on=value)}" for name, value in flags.items())
-
     action = Action(
         name="runtime_config",
         what=f"change {', '.join(flags)} on node {chosen} of cluster {observed.cluster}",
         node=chosen,
         requested=requests.SetRuntimeConfig(**flags),
         tier=Tier.MILD if all(flags.values()) else Tier.MODERATE,
-        has_work=seen(observed) is None,
+        has_work=_seen_flags(chosen, flags, observed) is None,
         cluster=observed.cluster,
         send=lambda: session.engine.set_runtime_config(chosen, flags, wait_s=wait_s(session)),
-        seen=seen,
+        seen=lambda after: _seen_flags(chosen, flags, after),
         steps=steps,
     )
     perform(session, [action])
+
+
+def _seen_flags(node: int, flags: Mapping[str, bool], observed: Observation) -> str | None:
+    """Return the sentence that the flags have the wanted values, or None unless `node` reports all of those values."""
+    status = observed.status(node)
+    if status is None:
+        return None
+    if any(getattr(status.runtime_config, name) is not value for name, value in flags.items()):
+        return None
+    return ", ".join(f"{name} is {_word(on=value)}" for name, value in flags.items())
 
 
 def _word(*, on: bool) -> str:

@@ -103,40 +103,63 @@ def add(
     The context also keeps --cacert, --cert, --key and --token-file. For etcd, add --engine etcd, and --user with
     --password-file if it needs a login. A context of etcd also takes these settings from the variables of etcdctl.
     """
-    path = MANIFEST if manifest is None else path_of(str(manifest), "MANIFEST", code="usage").absolute()
-    if from_kubeadm:
-        session.override_flags(**with_kubeadm(session.flags, path)._asdict())
-    elif manifest is not None:
-        message = f"unexpected argument {printable(without_passwords(str(manifest)))}"
-        raise usage(message, "write --endpoint before each URL, or --from-kubeadm before a manifest")
-    flags = session.flags
+    manifest_path = _manifest_to_read(manifest, from_kubeadm=from_kubeadm)
+    if manifest_path is not None:
+        session.override_flags(**with_kubeadm(session.flags, manifest_path)._asdict())
+    dry_run = session.flags.dry_run
     settings = session.settings.assuming(None)  # the current context lends nothing to a new one
     _check_endpoints(settings, name)
-    drivers = dict(_parse_driver(text, settings.engine) for text in driver or [])
-    if settings.engine is Engine.ETCD and "http" in drivers.values():
-        session.output.warn("etcd has no driver http, so that choice is ignored", _DRIVER_HINTS[Engine.ETCD])
-    connection = _connection_of_etcd(session, settings) if settings.engine is Engine.ETCD else _typed_connection(session)
-    entry = msgspec.structs.replace(
+    entry = _new_entry(session, settings, driver or [], manifest_path)
+    is_current = add_context(name, entry, dry_run=dry_run)
+    if entry.user is not None and entry.password_file is None:
+        _explain_password(session, name, settings)
+    connection_lines = _connection_lines(entry) if settings.engine is Engine.ETCD else []
+    if dry_run:
+        session.output.show("plan", {"add": name}, [f"would add the context {name}", *connection_lines], names=[name])
+        return
+    _show_added(session, name, entry, connection_lines, is_current=is_current)
+
+
+def _manifest_to_read(typed: Path | None, *, from_kubeadm: bool) -> Path | None:
+    """Return the manifest of `--from-kubeadm`, or None without that option.
+
+    Raises:
+        CtlError: `usage` if a manifest was typed without the option.
+    """
+    if typed is None:
+        return MANIFEST if from_kubeadm else None
+    path = path_of(str(typed), "MANIFEST", code="usage").absolute()
+    if not from_kubeadm:
+        message = f"unexpected argument {printable(without_passwords(str(typed)))}"
+        raise usage(message, "write --endpoint before each URL, or --from-kubeadm before a manifest")
+    return path
+
+
+def _new_entry(session: Session, settings: Settings, typed_drivers: Sequence[str], manifest: Path | None) -> ContextEntry:
+    """Return what `context add` stores: the connection, the drivers, and the options that a context keeps."""
+    flags = session.flags
+    drivers = dict(_parse_driver(text, settings.engine) for text in typed_drivers)
+    if settings.engine is Engine.ETCD:
+        if "http" in drivers.values():
+            session.output.warn("etcd has no driver http, so that choice is ignored", _DRIVER_HINTS[Engine.ETCD])
+        connection = _connection_of_etcd(session, settings)
+    else:
+        connection = _typed_connection(session)
+    return msgspec.structs.replace(
         connection,
         timeout=flags.timeout,
-        manifest=str(path) if from_kubeadm else None,
+        manifest=None if manifest is None else str(manifest),
         # Any other output format applies only to this command.
         output=flags.output.value if flags.output is OutputFormat.WIDE else None,
         driver=drivers.get(None),  # the driver that was given for all nodes
         nodes={node_id: NodeEntry(driver=word) for node_id, word in drivers.items() if node_id is not None},
     )
-    current = add_context(name, entry, dry_run=flags.dry_run)
-    if entry.user is not None and entry.password_file is None:
-        _explain_password(session, name, settings)
-    stored = _connection_lines(entry) if settings.engine is Engine.ETCD else []
-    if flags.dry_run:
-        session.output.show("plan", {"add": name}, [f"would add the context {name}", *stored], names=[name])
-        return
-    _show_added(session, name, entry, stored, is_current=current)
 
 
-def _show_added(session: Session, name: str, entry: ContextEntry, stored: Sequence[str], *, is_current: bool) -> None:
-    view = [f"added: {name} (current)" if is_current else f"added: {name}", *stored]
+def _show_added(
+    session: Session, name: str, entry: ContextEntry, connection_lines: Sequence[str], *, is_current: bool
+) -> None:
+    view = [f"added: {name} (current)" if is_current else f"added: {name}", *connection_lines]
     data = {"name": name, "current": is_current, "endpoints": list(entry.endpoints)}
     if entry.manifest is not None:
         try:
@@ -151,12 +174,12 @@ def _check_endpoints(settings: Settings, name: str) -> None:
     """Check that the endpoints were chosen: by --endpoint or, for etcd, by the environment."""
     if settings.flags.endpoint:
         return
-    names = etcdctl.names_set()
-    if settings.engine is Engine.ETCD and (names or not settings.has_default_endpoint):
+    etcdctl_variables = etcdctl.names_set()
+    if settings.engine is Engine.ETCD and (etcdctl_variables or not settings.has_default_endpoint):
         return
     hint = Advice(Command("context add", name, endpoint=[URL, URL], engine=settings.flags.engine))
-    if names:
-        hint = Advice(hint, f"or, to store {', '.join(names)}", Command("context add", name, engine="etcd"))
+    if etcdctl_variables:
+        hint = Advice(hint, f"or, to store {', '.join(etcdctl_variables)}", Command("context add", name, engine="etcd"))
     raise usage("a context needs endpoints", hint)
 
 
@@ -204,7 +227,10 @@ def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
 
 
 def _user_to_store(settings: Settings, written: str | None) -> str | None:
-    """Return the name of a user. Only `--user` with `--password-file` can store a name with a colon."""
+    """Return the name in `NAME[:PASSWORD]`, because a context stores no password.
+
+    If the command line has both `--user` and `--password-file`, a colon is part of the name.
+    """
     if written is None or ":" not in written:
         return written
     if settings.flags.user is not None and settings.flags.password_file is not None:
@@ -228,15 +254,18 @@ def _connection_lines(entry: ContextEntry) -> list[Verbatim]:
 
 def _explain_password(session: Session, name: str, settings: Settings) -> None:
     """Say how the user of a new context gets a password."""
-    steps = [f'set RAFTCTL_PASSWORD, or write password-file = "FILE" under [contexts.{name}] in {config_path()}']
+    how_to_set = f'set RAFTCTL_PASSWORD, or write password-file = "FILE" under [contexts.{name}] in {config_path()}'
+    steps = [how_to_set]
     if settings.password_of_etcdctl is not None and any(map(etcdctl.connects_to, settings.endpoints)):
-        steps = ["in this shell, the context uses etcdctl's password", f"elsewhere, {steps[0]}"]
+        steps = ["in this shell, the context uses etcdctl's password", f"elsewhere, {how_to_set}"]
     session.output.warn("a context stores no password", *steps)
 
 
 def _endpoints_to_store(session: Session) -> tuple[str, ...]:
-    """Return the URLs to store. A bare host at which no node answers yet is stored as it is, so that the port
-    can be found later.
+    """Return the URLs to store.
+
+    A bare host is an endpoint that was typed without scheme and port. If no node answers there yet, it is stored
+    as it is, so that the port can be found later.
     """
     settings = session.settings
     urls_by_bare_host = session.ports_of_bare_hosts()

@@ -13,6 +13,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.commands.context import absolute_file
 from raftctl.config.editing import change_context
 from raftctl.config.endpoint_url import endpoint_url
+from raftctl.config.file import ContextEntry
 from raftctl.config.settings import Flags
 from raftctl.errors import CtlError, usage
 from raftctl.session import Session
@@ -28,16 +29,7 @@ def refresh(session: Session) -> None:
     context's credentials, pass --cacert, --cert, --key or --token-file. They are saved only if they work.
     All other settings stay.
     """
-    name = session.settings.context_name
-    entry = session.settings.context_or_none
-    if session.flags.endpoint:
-        remove = Command("context remove", NAME)
-        add = Command("context add", NAME, endpoint=URL)
-        advice = Advice(Advice("leave out --endpoint"), "if no endpoint of the context answers", remove, "then", add)
-        raise usage("--endpoint replaces the context, so there is none to refresh", advice)
-    if name is None or entry is None:
-        choose = Advice("to choose a context", Command("context refresh", c=NAME))
-        raise CtlError("config", "no context is in use, so there is none to refresh", hint=choose)
+    name, entry = _context_to_refresh(session)
     observed = session.observe_with_leader()
     session.check_name(observed.cluster)
     if observed.leader is None:
@@ -51,7 +43,7 @@ def refresh(session: Session) -> None:
     changed = bool(added or removed or new_files)
     dry_run = session.flags.dry_run
     if changed:
-        change_context(name, lambda now: msgspec.structs.replace(now, endpoints=urls, **files), dry_run=dry_run)
+        change_context(name, lambda stored: msgspec.structs.replace(stored, endpoints=urls, **files), dry_run=dry_run)
     data = {"name": name, "endpoints": list(urls), "added": added, "removed": removed, "changed": changed}
     what = _summary(added, removed, new_files)
     if dry_run:
@@ -60,6 +52,25 @@ def refresh(session: Session) -> None:
         )
     else:
         session.output.show("context", data, [f"context {name}: {what}"], names=[name])
+
+
+def _context_to_refresh(session: Session) -> tuple[str, ContextEntry]:
+    """Return the name and the entry of the context in use.
+
+    Raises:
+        CtlError: No context is in use, or `--endpoint` takes its place.
+    """
+    name = session.settings.context_name
+    entry = session.settings.context_or_none
+    if session.flags.endpoint:
+        remove = Command("context remove", NAME)
+        add = Command("context add", NAME, endpoint=URL)
+        advice = Advice(Advice("leave out --endpoint"), "if no endpoint of the context answers", remove, "then", add)
+        raise usage("--endpoint replaces the context, so there is none to refresh", advice)
+    if name is None or entry is None:
+        choose = Advice("to choose a context", Command("context refresh", c=NAME))
+        raise CtlError("config", "no context is in use, so there is none to refresh", hint=choose)
+    return name, entry
 
 
 def _urls_of_members(observed: Observation, endpoints: Sequence[str]) -> tuple[str, ...]:

@@ -65,13 +65,8 @@ def export(
         cluster = cluster_of(folder, settings)
     check_confirmed(session, cluster)
     access, chain = _access_file(session, name, entry.engine)
-    if holder := _privileged_holder(access, _checked(access, source)):
-        message = f"{source} is the certificate of {holder}, whose key is never exported"
-        raise CtlError("refused", message, unchanged=True, hint="pass a certificate that is only for a client")
-    owner = source.stem.removeprefix("client-")
-    path = path_of(str(to or f"{owner}-{name}.toml"), "--to", code="usage")
-    if str(path) == "-":
-        raise usage("--to -: the file holds a secret, so it is never printed", "name a file")
+    _refuse_privileged_key(access, source)
+    path = _export_path(to, source, name)
     write(
         [NewFile(path, access.encoded())],
         replaces=_is_access_file(path),
@@ -80,12 +75,34 @@ def export(
     )
     if folder is not None:
         _warn_if_not_admitted(session, folder, source, chain, access.token)
-    view: list[Part] = [f"would write {printable(str(path))}"]
-    if not flags.dry_run:
-        said = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. The recipient runs:"
-        view = [session.output.prose(said), Labelled("  ", Command("context import", path.name))]
-    data = {"name": name, "file": str(path), "endpoints": list(access.endpoints)}
-    session.output.show("plan" if flags.dry_run else "context", data, view, names=[path])
+    _show_exported(session, name, path, access.endpoints)
+
+
+def _refuse_privileged_key(access: AccessFile, source: Path) -> None:
+    """Refuse to export the key of a CA or of a node."""
+    credentials = _verified_credentials(access, source)
+    if holder := _privileged_holder(access, credentials):
+        message = f"{source} is the certificate of {holder}, whose key is never exported"
+        raise CtlError("refused", message, unchanged=True, hint="pass a certificate that is only for a client")
+
+
+def _export_path(to: Path | None, source: Path, context_name: str) -> Path:
+    """Return the file of `--to`, or else one that is named after the credential's owner and the context."""
+    owner = source.stem.removeprefix("client-")
+    path = path_of(str(to or f"{owner}-{context_name}.toml"), "--to", code="usage")
+    if str(path) == "-":
+        raise usage("--to -: the file holds a secret, so it is never printed", "name a file")
+    return path
+
+
+def _show_exported(session: Session, name: str, path: Path, endpoints: Sequence[str]) -> None:
+    data = {"name": name, "file": str(path), "endpoints": list(endpoints)}
+    if session.flags.dry_run:
+        session.output.show("plan", data, [f"would write {printable(str(path))}"], names=[path])
+        return
+    text = f"Wrote {printable(str(path))}. It holds a secret, so send it privately. The recipient runs:"
+    view: list[Part] = [session.output.prose(text), Labelled("  ", Command("context import", path.name))]
+    session.output.show("context", data, view, names=[path])
 
 
 def _credential_to_export(session: Session) -> Path:
@@ -114,17 +131,17 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
     """Return the access file with the credential of the command line, and the chain of its certificate, if it has one."""
     flags = session.flags
     endpoints = session.settings.endpoints
-    theirs = Settings(Flags(endpoint=endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
+    colleague_settings = Settings(Flags(endpoint=endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
     cert = None
     key = None
     if flags.cert:
-        cert = theirs.cert
-        key = theirs.key or theirs.cert
+        cert = colleague_settings.cert
+        key = colleague_settings.key or colleague_settings.cert
     with as_config_error():
         files = read_credentials(cert, key, session.settings.cacert)
         client_context(files)
     private_key = _KEY.search(read_text(key)) if key else None
-    token = theirs.token if flags.token_file else None
+    token = colleague_settings.token if flags.token_file else None
     access = AccessFile(
         raftctl_access=VERSION,
         name=name,
@@ -141,18 +158,20 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
 def _privileged_holder(access: AccessFile, files: Credentials) -> str:
     """Return "a CA" or "a node" if the key of an access file can act as one, otherwise "".
 
-    The certificate decides, not the name of its file. The purpose `serverAuth` alone does not make it a node's,
-    because some CAs give that purpose to every certificate. It must also be valid for an endpoint's host. On etcd,
-    any host counts. A name such as `node-1.DOMAIN` is enough by itself.
+    The certificate decides, not the name of its file. It is a node's in either of two cases:
+
+    - It has a name such as `node-1.DOMAIN`.
+    - It has the purpose `serverAuth`, and is valid for the host of an endpoint or, on etcd, for any host. The
+      purpose alone is not enough, because some CAs give it to every certificate.
     """
     if not files.chain:
         return ""
-    own = files.chain[0]
-    if own.is_authority or own in files.authorities:
+    leaf = files.chain[0]
+    if leaf.is_authority or leaf in files.authorities:
         return "a CA"
-    hosts = own.names if access.engine == Engine.ETCD else [urlsplit(url).hostname or "" for url in access.endpoints]
-    is_server = own.serves("serverAuth") and any(map(own.covers, hosts))
-    has_name_of_node = any(re.match(r"node-[0-9]+\.", host) for host in own.hosts)
+    hosts = leaf.names if access.engine == Engine.ETCD else [urlsplit(url).hostname or "" for url in access.endpoints]
+    is_server = leaf.serves("serverAuth") and any(map(leaf.covers, hosts))
+    has_name_of_node = any(re.match(r"node-[0-9]+\.", host) for host in leaf.hosts)
     return "a node" if is_server or has_name_of_node else ""
 
 
@@ -196,13 +215,9 @@ def import_context(
     Importing a newer file of the same cluster replaces the credential and the endpoints.
     """
     access = read_access(path_of(str(file), "FILE", code="usage"))
-    try:
-        name = check_name(name or access.name)
-    except CtlError as error:
-        error.add_hint("choose a name", Command("context import", file, name=NAME))
-        raise
+    name = _valid_context_name(name or access.name, file)
     endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
-    credentials = _checked(access, file)
+    credentials = _verified_credentials(access, file)
     if holder := _privileged_holder(msgspec.structs.replace(access, endpoints=endpoints), credentials):
         session.output.warn(f"{file} holds the private key of {holder}", "tell the cluster's admin to replace that key")
     folder = config_path().absolute().parent / "credentials" / name
@@ -211,24 +226,39 @@ def import_context(
     dry_run = session.flags.dry_run
     with exclusive(config_path(), dry_run=dry_run):
         present = read_config().contexts.get(name)
-        if present is not None and not _may_replace(present, folder, endpoints, access.cacert):
-            hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
-            message = f"context {name} already exists, and was not imported from a file of this cluster"
-            raise CtlError("refused", message, unchanged=True, hint=hint)
-        if present is not None and _is_older(credentials.chain, new_files["cert"].path):
-            session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
+        if present is not None:
+            if not _may_replace(present, folder, endpoints, access.cacert):
+                raise _name_taken_error(name, file)
+            if _is_older(credentials.chain, new_files["cert"].path):
+                session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
 
-        def save() -> None:
+        def save_context() -> None:
             if present is None:
                 add_context(name, ContextEntry(endpoints=endpoints, engine=access.engine, **paths), dry_run=dry_run)  # type: ignore[arg-type]
             else:
                 change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths), dry_run=dry_run)
 
-        write([new for new in new_files.values() if new.contents], replaces=True, first=[save], dry_run=dry_run)
+        files_to_write = [new for new in new_files.values() if new.contents]
+        write(files_to_write, replaces=True, first=[save_context], dry_run=dry_run)
     if dry_run:
         session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
         return
     _show_imported(session, name, endpoints, folder, is_new=present is None)
+
+
+def _valid_context_name(name: str, file: Path) -> str:
+    """Return the name if it is valid. Otherwise, the error advises importing `file` under another name."""
+    try:
+        return check_name(name)
+    except CtlError as error:
+        error.add_hint("choose a name", Command("context import", file, name=NAME))
+        raise
+
+
+def _name_taken_error(name: str, file: Path) -> CtlError:
+    hint = Advice("choose another name", Command("context import", file, name=f"{name}-2"))
+    message = f"context {name} already exists, and was not imported from a file of this cluster"
+    return CtlError("refused", message, unchanged=True, hint=hint)
 
 
 def _files_by_field(access: AccessFile, folder: Path, stem: str) -> dict[str, NewFile]:
@@ -274,7 +304,7 @@ def _show_imported(session: Session, name: str, endpoints: Sequence[str], folder
     session.output.show("context", {"name": name, "current": is_current, "endpoints": list(endpoints)}, view, names=[name])
 
 
-def _checked(access: AccessFile, file: Path) -> Credentials:
+def _verified_credentials(access: AccessFile, file: Path) -> Credentials:
     """Return the certificates of an access file, once OpenSSL has accepted them together with the key."""
     with tempfile.TemporaryDirectory() as directory:
         cert = _write_unless_empty(Path(directory, "cert"), access.cert)
@@ -297,14 +327,16 @@ def _write_unless_empty(path: Path, text: str) -> Path | None:
     return path
 
 
-def _may_replace(present: ContextEntry, folder: Path, endpoints: Sequence[str], authorities: str) -> bool:
+def _may_replace(present: ContextEntry, folder: Path, endpoints: Sequence[str], new_ca_pem: str) -> bool:
     """Return whether a context was imported earlier, from a file of the same cluster.
 
     An imported context has its credential in `folder`. The cluster counts as the same if it shares a CA or an endpoint.
     """
-    if Path(present.cert or present.token_file or "").parent != folder:
+    credential = Path(present.cert or present.token_file or "")
+    if credential.parent != folder:
         return False
     with suppress(TlsFileError):
-        if any(_pem([one]) in authorities for one in read_credentials(None, None, folder / "ca.crt").authorities):
+        stored_authorities = read_credentials(None, None, folder / "ca.crt").authorities
+        if any(_pem([one]) in new_ca_pem for one in stored_authorities):
             return True
     return not set(endpoints).isdisjoint(present.endpoints)

@@ -56,14 +56,14 @@ def _has_context_of(settings: Settings, cluster: str) -> bool:
 def check_confirmed(session: Session, cluster: str) -> None:
     """Check `--confirm` against a cluster's name or domain. `cluster` is empty if neither is known.
 
-    A name that the nodes have reported must be confirmed as it is. Any other may be the domain of the CA, which can
-    differ from the cluster's name. So `orders` also confirms the domain `orders.example.com`.
+    If the nodes have reported `cluster` as their name, `--confirm` must repeat it. Otherwise `cluster` may be only
+    the domain of the CA, which can be longer than the name. Then `orders` also confirms `orders.example.com`.
     """
     if session.flags.confirm and not cluster:
         session.output.warn("--confirm was not checked, because the name of the cluster is not known here")
         return
-    is_only_domain = cluster != reported_name(session.settings)
-    if is_only_domain and is_name_of(session.flags.confirm or "", cluster):
+    may_be_domain = cluster != reported_name(session.settings)
+    if may_be_domain and is_name_of(session.flags.confirm or "", cluster):
         return
     session.check_name(cluster)
 
@@ -92,7 +92,8 @@ def to_apply(folder: CertificateFolder) -> Command:
 
 def tell_to_deliver(session: Session, folder: CertificateFolder, files: str) -> None:
     """Say how changed files reach the nodes. A node that runs in its directory on this machine already has them."""
-    machines = machines_in_use(folder) if context_of(folder) or folder.machines else []
+    knows_machines = bool(context_of(folder) or folder.machines)
+    machines = machines_in_use(folder) if knows_machines else []
     has_machine_directories = bool(machines and folder.machines)
     if any(not one.is_local for one in machines):
         tell(session, f"To bring {files} to the nodes:", to_apply(folder))
@@ -112,9 +113,10 @@ def tell_of_tokens(session: Session, folder: CertificateFolder) -> None:
 
 def tell_of_others(session: Session, folder: CertificateFolder, name: str, new: str) -> None:
     """Print the credentials that an owner has in addition to the credential with the id `new`."""
-    if others := [line.id for line in folder.tokens() if owner_name(line.name) == name and line.id != new]:
+    other_ids = [line.id for line in folder.tokens() if owner_name(line.name) == name and line.id != new]
+    if other_ids:
         heading = f"The earlier credentials of {name} stay valid. When they are no longer used, revoke them:"
-        tell(session, heading, folder.command(Command("token revoke", *dict.fromkeys(others))))
+        tell(session, heading, folder.command(Command("token revoke", *dict.fromkeys(other_ids))))
 
 
 def tell_how_to_hand_over(session: Session, folder: CertificateFolder, certificates: Sequence[Path]) -> None:

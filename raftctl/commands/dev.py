@@ -55,26 +55,38 @@ def up(
         sandbox = Sandbox.create(path, nodes, base_port, tls=tls, dry_run=dry_run) if is_new else Sandbox.load(path)
         _check_fits_options(sandbox, nodes, base_port, directory, tls=tls)
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
-        current = _write_context(sandbox, dry_run=dry_run)
+        is_current = _write_context(sandbox, dry_run=dry_run)
         if session.settings.context_name != CONTEXT:
             _ = session.settings.context  # an unknown context must fail before anything is started
         if dry_run:
             session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
             return
         started = [number for number in sandbox.state.nodes if sandbox.start(number)]
-    session.output.note(f"{_started(started, nodes)} in {path}; waiting for a leader")
+    session.output.note(f"{_started_text(started, nodes)} in {path}; waiting for a leader")
     observed = _wait_until_healthy(session, sandbox)
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})
-    text = f"context {CONTEXT} is current" if current else _not_current()
-    page = f"status page: {observed.nodes[0].management}/"
+    _show_cluster(session, observed, path, is_current=is_current, changed=bool(started))
+
+
+def _show_cluster(session: Session, observed: Observation, path: Path, *, is_current: bool, changed: bool) -> None:
+    """Print the result of `dev up`. `is_current` says whether the context of the local cluster is the current one."""
+    context_line = f"context {CONTEXT} is current" if is_current else _not_current()
+    page_line = f"status page: {observed.nodes[0].management}/"
     data = {
         "directory": str(path),
         "context": CONTEXT,
-        "current": current,
-        "changed": bool(started),
+        "current": is_current,
+        "changed": changed,
         **cluster_data(observed),
     }
-    view: list[Part] = [session.output.prose(headline(observed)), "", status_table(observed, wide=False), "", page, text]
+    view: list[Part] = [
+        session.output.prose(headline(observed)),
+        "",
+        status_table(observed, wide=False),
+        "",
+        page_line,
+        context_line,
+    ]
     session.output.show("dev", data, view, names=[node.node_id for node in observed.nodes])
 
 
@@ -97,10 +109,12 @@ def _not_current() -> Advice:
     return Advice(written, f"add -c {CONTEXT} to each command, or first run", Command("context use", CONTEXT))
 
 
-def _started(numbers: list[int], nodes: int) -> str:
-    if len(numbers) == nodes:
-        return f"started {counted(nodes, 'node')}"
-    return f"started {node_list(numbers)} (the others were running)" if numbers else "all nodes were already running"
+def _started_text(started: list[int], node_count: int) -> str:
+    if len(started) == node_count:
+        return f"started {counted(node_count, 'node')}"
+    if started:
+        return f"started {node_list(started)} (the others were running)"
+    return "all nodes were already running"
 
 
 def _client(session: Session, sandbox: Sandbox) -> closing[ClusterClient]:
@@ -116,9 +130,7 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
     with _client(session, sandbox) as client:
         while True:
             sandbox.check_alive()
-            polled = client.observe()
-            if not observed.nodes or not any(node.is_unknown for node in polled.nodes):
-                observed = polled  # a poll that the deadline cut short says less than the previous poll
+            observed = _better_poll(observed, client.observe())
             health = health_of(observed)
             if health.condition is Condition.OK and all(map(sandbox.is_listening, sandbox.state.nodes)):
                 return observed
@@ -128,6 +140,14 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
                 message = "the nodes were started, but the cluster is not healthy"
                 reasons = [check.measured for check in health.checks if check.condition is not Condition.OK]
                 raise CtlError("not_observed", message, reasons=reasons, hint=_restart_hint(sandbox, observed))
+
+
+def _better_poll(previous: Observation, latest: Observation) -> Observation:
+    """Return the latest poll, unless the deadline cut it short. Then the previous poll says more, if there is one."""
+    if not previous.nodes:
+        return latest
+    was_cut_short = any(node.is_unknown for node in latest.nodes)
+    return previous if was_cut_short else latest
 
 
 def _check_no_data_lost(observed: Observation) -> None:
@@ -230,13 +250,14 @@ def _find(directory: Path | None, typed: list[str]) -> tuple[Sandbox, list[int]]
 
 
 def _show_nodes(session: Session, sandbox: Sandbox, numbers: list[int], state: str, changed: list[int]) -> None:
-    kind, verb = ("plan", "would be") if session.flags.dry_run else ("dev-node", "is")
+    kind, verb_if_changed = ("plan", "would be") if session.flags.dry_run else ("dev-node", "is")
     items = []
     lines = []
     for number in numbers:
         path = sandbox.data_path(number)
         items.append({"node": number, "changed": number in changed, "data_directory": str(path)})
-        lines.append(f"node {number} {verb if number in changed else 'was already'} {state}; its data is in {path}")
+        verb = verb_if_changed if number in changed else "was already"
+        lines.append(f"node {number} {verb} {state}; its data is in {path}")
     session.output.show_one_or_more(kind, items, lines, names=numbers)
 
 
@@ -268,13 +289,18 @@ def down(
     text = f"stopped {counted(len(running), 'node')}" if running else "no node was running"
     if purge:
         sandbox.purge()
-        entry = read_config().contexts.get(CONTEXT)
-        if entry is not None and entry.sandbox == str(sandbox.directory):
-            remove_context(CONTEXT)
+        _remove_context_of(sandbox)
         text += f"; removed {sandbox.directory}"
     session.output.show(
         "dev", {"stopped": running, "purged": purge, "changed": purge or bool(running)}, [text], names=running
     )
+
+
+def _remove_context_of(sandbox: Sandbox) -> None:
+    """Remove the context `dev`, unless it belongs to another cluster."""
+    entry = read_config().contexts.get(CONTEXT)
+    if entry is not None and entry.sandbox == str(sandbox.directory):
+        remove_context(CONTEXT)
 
 
 def _show_plan_of_down(session: Session, sandbox: Sandbox, running: list[int], *, purge: bool) -> None:

@@ -74,19 +74,36 @@ def doctor(
         show_all(session, _judge, timeout="5s")
         return
     session.flags = session.flags.but(rebuild_interval_s=interval_s)
-    healing = heal(session, lambda twice: _gather(session, twice=twice)) if fix else None
-    facts = _gather(session) if healing is None else healing.facts
+    if fix:
+        _fix_and_report(session)
+    else:
+        _report(session)
+
+
+def _report(session: Session) -> None:
+    """Examine the cluster, print the findings, and set the exit code."""
+    facts = _gather(session)
     report = examine(facts)
-    data = _data(facts, report)
-    view = _view(session, facts, report)
-    if healing is not None:
-        data |= {"fixes": healing.fixes, "stopped": healing.stopped, "changed": healing.changed}
-        view += healing_view(session, healing)
+    _show(session, report, _data(facts, report), _view(session, facts, report))
+    session.exit_code = exit_code(facts, report)
+
+
+def _fix_and_report(session: Session) -> None:
+    """Run the automatic fixes, print them with the findings that remain, and set the exit code."""
+    healing = heal(session, lambda twice: _gather(session, twice=twice))
+    facts = healing.facts
+    report = examine(facts)
+    data = _data(facts, report) | {"fixes": healing.fixes, "stopped": healing.stopped, "changed": healing.changed}
+    view = _view(session, facts, report) + healing_view(session, healing)
+    _show(session, report, data, view)
+    session.exit_code = exit_code(facts, report)
+    if session.exit_code == ExitCode.DONE and healing.has_failed:
+        session.exit_code = ExitCode.DEGRADED
+
+
+def _show(session: Session, report: Report, data: dict[str, Any], view: list[Part]) -> None:
     rules = list(dict.fromkeys(one.rule for one in report.found))
     session.output.show("diagnosis", data, view, items=data["findings"], names=rules)
-    session.exit_code = exit_code(facts, report)
-    if session.exit_code == ExitCode.DONE and healing is not None and healing.has_failed:
-        session.exit_code = ExitCode.DEGRADED
 
 
 def diagnosis(session: Session) -> dict[str, Any]:
@@ -127,9 +144,10 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
     session.warns_of_credentials = False
     before = session.client.observe()
     clocks = _clocks(session, before)
-    again = _second_poll(session) if twice else None
-    now = before if again is None else again
-    settings = _settings(session, now)
+    second_poll = _second_poll(session) if twice else None
+    has_two_polls = second_poll is not None
+    now = before if second_poll is None else second_poll
+    node_settings = _node_settings(session, now)
     entry = session.settings.context_or_none
     known_cluster, lost_cluster = _remembered_ids(session)
     folder = _own_folder(session)
@@ -140,7 +158,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
     return DoctorInput(
         before=before,
         now=now,
-        has_two_polls=again is not None,
+        has_two_polls=has_two_polls,
         context=session.settings.context_name,
         endpoints=session.settings.endpoints,
         are_endpoints_typed=not session.settings.endpoints_are_of_context,
@@ -159,14 +177,14 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
         run=run,
         lock_left_s=lock.left_s if lock is not None else None,
-        broken_links=_broken_links(session, now) if again is not None else (),
+        broken_links=_broken_links(session, now) if has_two_polls else (),
         backup_problem=_backup_problem(session, now),
-        settings=settings,
+        settings=node_settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
-        has_tokens_file=_has_tokens_file(session, settings, tokens),
+        has_tokens_file=_has_tokens_file(session, node_settings, tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(folder, now) if folder and tokens is not None else {},
-        revoked_names=_revoked_names(session, now, settings),
+        revoked_names=_revoked_names(session, now, node_settings),
         leftovers=_leftovers(session, now) if run is None else Leftovers(),
     )
 
@@ -199,12 +217,17 @@ def _broken_links(session: Session, observed: Observation) -> set[tuple[int, int
     """Return the links between voters, as (source, target), that fail twice. A busy machine may miss one reply."""
     voters = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]
     # Old nodes probe only the management addresses, which proves nothing about the links that elections use.
-    old = {status.node_id for status in observed.statuses if not status.probes_raft_addresses}
-    links = {(source, target) for source, target in itertools.permutations(voters, 2) if source not in old}
-    for _ in range(2):
-        unreached = session.client.unreached_peers(sorted({source for source, _ in links}))
-        links = {(source, target) for source, target in links if target in unreached.get(source, ())}
-    return links
+    old_nodes = {status.node_id for status in observed.statuses if not status.probes_raft_addresses}
+    links = {(source, target) for source, target in itertools.permutations(voters, 2) if source not in old_nodes}
+    failed_once = _failing_links(session, links)
+    return _failing_links(session, failed_once)
+
+
+def _failing_links(session: Session, links: set[tuple[int, int]]) -> set[tuple[int, int]]:
+    """Have the source of each link probe its peers, and return the links whose target it does not reach."""
+    sources = sorted({source for source, _target in links})
+    unreached = session.client.unreached_peers(sources)
+    return {(source, target) for source, target in links if target in unreached.get(source, ())}
 
 
 def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[str, Path]]:
@@ -226,7 +249,8 @@ def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[s
 def _revoked_names(session: Session, observed: Observation, settings: Mapping[int, NodeSettings | None]) -> frozenset[str]:
     if not admitted_by_name(observed, settings.values()):
         return frozenset()
-    return revoked_names(log.items for log in Reports(observed, "history", session.engine.audit_lines).found.values())
+    audit_logs = Reports(observed, "history", session.engine.audit_lines).found
+    return revoked_names(log.items for log in audit_logs.values())
 
 
 def _living_cluster(session: Session, observed: Observation) -> Finding | None:
@@ -237,7 +261,7 @@ def _living_cluster(session: Session, observed: Observation) -> Finding | None:
     return rule if rule.verdict.refuses else None
 
 
-def _settings(session: Session, observed: Observation) -> dict[int, NodeSettings | None]:
+def _node_settings(session: Session, observed: Observation) -> dict[int, NodeSettings | None]:
     """Return the settings of the nodes that answer. The value is None for a node that is too old to report settings."""
     found: dict[int, NodeSettings | None] = {}
     for node, one in session.client.settings([status.node_id for status in observed.statuses]).items():
@@ -276,7 +300,11 @@ def _tokens_in(folder: Path) -> list[TokenLine] | None:
 def _has_tokens_file(
     session: Session, settings: Mapping[int, NodeSettings | None], lines: Sequence[TokenLine] | None
 ) -> dict[int, bool]:
-    """Return whether each node that reports its settings uses these tokens; only an admin may ask."""
+    """Return whether each node that reports its settings uses these tokens.
+
+    The request carries a tag of the tokens, and a node with other tokens answers `precondition_failed`. Only an admin
+    may ask. A node that answers with any other error is left out.
+    """
     if lines is None:
         return {}
     nodes = [node for node, one in settings.items() if one is not None]
@@ -299,7 +327,9 @@ def _backup_problem(session: Session, observed: Observation) -> str:
         return ""  # the token may only monitor, or other rules report the reason
     max_age_s = session.settings.backup_max_age_s
     now = last_backup.now()
-    if max_age_s is None and (record is None or not dated_ahead(record, now)):
+    # If the context sets no maximum age, the only possible problem is a backup whose date is in the future.
+    needs_check = max_age_s is not None or (record is not None and dated_ahead(record, now))
+    if not needs_check:
         return ""
     check = age_check(record, max_age_s, now, observed.leader.cluster_id)
     return "" if check.condition is Condition.OK else check.measured
@@ -397,14 +427,20 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
 
 def _finding_lines(session: Session, found: Sequence[Diagnosis], fixes: Sequence[Advice]) -> Iterator[Part]:
     """Yield each finding with its fix. Consecutive findings with the same fix print the fix once."""
-    tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
     for one, fix, next_fix in itertools.zip_longest(found, fixes, fixes[1:]):
-        where = f"node {one.node}: " if one.node is not None else ""
-        label = f"{one.severity.value:<4}"
-        text = session.output.prose(f"{label}  {title_of(one.rule)}: {printable(where + one.evidence)}", indent=" " * 6)
-        yield session.output.line(label, tones[one.severity]) + text.removeprefix(label)
+        yield _finding_line(session, one)
         if fix and fix != next_fix:
             yield Labelled("      fix: ", fix)
+
+
+def _finding_line(session: Session, finding: Diagnosis) -> str:
+    """Return a finding as wrapped text. The label is coloured after wrapping, so its escape codes take no width."""
+    tones = {Severity.BAD: Tone.BAD, Severity.WARN: Tone.WARN, Severity.INFO: Tone.DIM}
+    where = f"node {finding.node}: " if finding.node is not None else ""
+    evidence = printable(where + finding.evidence)
+    label = f"{finding.severity.value:<4}"
+    wrapped = session.output.prose(f"{label}  {title_of(finding.rule)}: {evidence}", indent=" " * 6)
+    return session.output.line(label, tones[finding.severity]) + wrapped.removeprefix(label)
 
 
 def _passed_lines(session: Session, report: Report) -> list[str]:
