@@ -40,6 +40,7 @@ from raft_engine.testing.sim.sequence_chart import ROWS
 from raft_engine.testing.simulator import Simulation
 
 _PROGRAM = "python -m raft_engine.testing.simulate"
+_PROGRESS_EVERY_S = 10
 
 
 def parse_seeds(text: str) -> range:
@@ -56,12 +57,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     setting = _setting(options)
     total = _campaign(setting, options)
     print(report(total))  # noqa: T201 (this is a command)
-    complaints = [] if total.failed else missing(total, options.virtual_hours, every_kind=options.every_kind)
-    if options.twice and not total.failed:
-        complaints += repeat(sorted(total.hashes)[: options.twice], setting, total)
+    if total.failed:
+        return 1
+    complaints = missing(total, options.virtual_hours, every_kind=options.every_kind)
+    if options.twice:
+        seeds_to_repeat = sorted(total.hashes)[: options.twice]
+        complaints += repeat(seeds_to_repeat, setting, total)
     for complaint in complaints:
         print(complaint, file=sys.stderr)  # noqa: T201
-    return 1 if total.failed or complaints else 0
+    return 1 if complaints else 0
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -70,10 +74,10 @@ def _parser() -> argparse.ArgumentParser:
     add("--seeds", type=parse_seeds, metavar="A..B", help="inclusive; default 1..100")
     add("--seconds", type=float, default=20.0, help="virtual seconds of faults per seed (default 20)")
     add("--nodes", type=int, help="size of every cluster; default: chosen per seed")
-    text = "rejoins: nodes are constantly wiped, lost and set back; stalls: disks hang; mixed: all profiles in turn"
-    add("--profile", "--weather", choices=FAULT_PROFILES, default="any", help=text)
-    text = "use the fault profile `rejoins` until N nodes have returned, some in each way"
-    add("--rejoins", type=int, default=0, metavar="N", help=text)
+    profile_help = "rejoins: nodes are constantly wiped, lost and set back; stalls: disks hang; mixed: all profiles in turn"
+    add("--profile", "--weather", choices=FAULT_PROFILES, default="any", help=profile_help)
+    rejoins_help = "use the fault profile `rejoins` until N nodes have returned, some in each way"
+    add("--rejoins", type=int, default=0, metavar="N", help=rejoins_help)
     add("--hours", type=float, help="run new seeds for this many hours of real time")
     add("--jobs", type=int, default=1, help="processes that run seeds (default 1)")
     add("--keep-going", action="store_true", help="do not stop at the first seed that fails")
@@ -92,22 +96,31 @@ def _parser() -> argparse.ArgumentParser:
 
 def _one(options: argparse.Namespace) -> int:
     """Run one seed, or only some of its faults. Explain the failure if it fails."""
-    # `--only` leaves out all other faults, and overrides `--without`.
-    without = (options.without or frozenset()) if options.only is None else AllBut(options.only)
-    schedule = Schedule(options.seed, options.seconds, heal=not options.no_heal, without=without)
-    # A run with selected faults comes from a report, so by default it is not minimised again.
-    is_exact = options.without is not None or options.only is not None or options.no_heal
-    text = _explained(schedule, options, 0.0 if is_exact else BUDGET_S)
-    print(text or f"seed {options.seed} passes")  # noqa: T201
-    return 1 if text else 0
+    schedule = Schedule(options.seed, options.seconds, heal=not options.no_heal, without=_faults_left_out(options))
+    # These options come from the command in a failure report, whose schedule is minimised already.
+    is_from_report = options.without is not None or options.only is not None or options.no_heal
+    explanation = _explained(schedule, options, default_budget_s=0.0 if is_from_report else BUDGET_S)
+    print(explanation or f"seed {options.seed} passes")  # noqa: T201
+    return 1 if explanation else 0
 
 
-def _explained(schedule: Schedule, options: argparse.Namespace, budget_s: float) -> str:
-    """Return the report of a failure. Return "" if the schedule passes."""
-    budget = budget_s if options.minimise is None else options.minimise
+def _faults_left_out(options: argparse.Namespace) -> frozenset[int] | AllBut:
+    """Return the serial numbers of the faults to leave out. `--only` overrides `--without`."""
+    if options.only is not None:
+        return AllBut(options.only)
+    without: frozenset[int] | None = options.without
+    return without or frozenset()
+
+
+def _explained(schedule: Schedule, options: argparse.Namespace, default_budget_s: float) -> str:
+    """Run a schedule, and return the report of its failure, or "" if it passes.
+
+    The search for a shorter schedule may take `default_budget_s`, unless `--minimise` gives another time.
+    """
+    budget_s = default_budget_s if options.minimise is None else options.minimise
     setting = _setting(options)
     command = partial(command_line, setting)
-    explanation = explain(runner(setting), schedule, budget_s=budget, rows=options.rows, command=command)
+    explanation = explain(runner(setting), schedule, budget_s=budget_s, rows=options.rows, command=command)
     return "" if explanation is None else str(explanation)
 
 
@@ -157,23 +170,29 @@ def _has_enough_rejoins(total: Tally, wanted: int) -> bool:
 
 
 def _campaign(setting: Setting, options: argparse.Namespace) -> Tally:
+    """Run the seeds, print their failures and the progress, and return the sum of their tallies."""
     started = printed_at = time.monotonic()
     total = Tally()
     for tally in tallies(_seeds(options), partial(tally_of, setting=setting), options.jobs):
         total.add(tally)
         if tally.failure:
-            print(f"FAILED {tally.failure}", file=sys.stderr, flush=True)  # noqa: T201
-            text = _explained(Schedule(tally.failed[0], options.seconds), options, BUDGET_S)
-            print(text or "the seed failed only once, so it does not give the same run twice", file=sys.stderr)  # noqa: T201
+            _print_failure(tally, options)
             if not options.keep_going:
                 break
         if options.rejoins and _has_enough_rejoins(total, options.rejoins):
             break
-        if time.monotonic() - printed_at >= 10:
+        if time.monotonic() - printed_at >= _PROGRESS_EVERY_S:
             printed_at = time.monotonic()
             print(f"{progress(total)}, {printed_at - started:.0f} s", flush=True)  # noqa: T201
     print(f"{progress(total)}, {time.monotonic() - started:.0f} s")  # noqa: T201
     return total
+
+
+def _print_failure(tally: Tally, options: argparse.Namespace) -> None:
+    """Print the failure of one seed at once, then run the seed again to explain the failure."""
+    print(f"FAILED {tally.failure}", file=sys.stderr, flush=True)  # noqa: T201
+    explanation = _explained(Schedule(tally.failed[0], options.seconds), options, BUDGET_S)
+    print(explanation or "the seed failed only once, so it does not give the same run twice", file=sys.stderr)  # noqa: T201
 
 
 if __name__ == "__main__":

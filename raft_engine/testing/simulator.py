@@ -91,10 +91,11 @@ class Simulation(SimCluster):
         for node in self.nodes.values():
             node.slowness = node.dice.random() ** 2
             node.create_directory()
-        members = [self.nodes[node_id].me for node_id in ids[:nodes]]
-        first = uniform(members, {peer.node_id: self.addresses[peer.node_id] for peer in members})
-        for node_id in ids[:nodes]:
-            self.nodes[node_id].bootstrap_directory(first)
+        founder_ids = ids[:nodes]  # the others are the spares
+        founders = [self.nodes[node_id].me for node_id in founder_ids]
+        first_membership = uniform(founders, {peer.node_id: self.addresses[peer.node_id] for peer in founders})
+        for node_id in founder_ids:
+            self.nodes[node_id].bootstrap_directory(first_membership)
         for node in self.nodes.values():
             self.boot(node)
 
@@ -141,6 +142,19 @@ class Simulation(SimCluster):
         """Stop all faults. Writes must succeed, every node must return, and all nodes must
         agree.
         """
+        self._end_faults()
+        self._wait_for_repairs()
+        acknowledged_before = len(self.acknowledged)
+        for _ in range(200):
+            self.clients.write()
+            self._advance(self.now + 20)
+        self._wait_for_catch_up()
+        self.returns.look()
+        assert len(self.acknowledged) > acknowledged_before, "progress: no write succeeded after all faults were healed"
+        self._check_healed()
+
+    def _end_faults(self) -> None:
+        """Cause no more faults, make the network and the disks fast, and start the nodes that are down."""
         self.chaos.is_over = True
         delay = min(self.faults.delay_ms_max, 20.0)
         fsync = min(self.faults.fsync_ms_max, 8.0)
@@ -152,25 +166,23 @@ class Simulation(SimCluster):
             if node.engine is None:
                 self.boot(node)
         self.reconnect_all()
+
+    def _wait_for_repairs(self) -> None:
+        """Run until the operators have repaired every node, but for at most `HEALS_MAX` periods."""
         self.operators.allow_all()
-        # Wait until the operators have repaired every node.
         for _ in range(HEALS_MAX):
             self._advance(self.now + HEAL_MS)
             self.operators.allow_all()
             if not any(node.broken or node.under_repair or node.takes_no_part for node in self.nodes.values()):
-                break
-        # Write for a while, and then wait until all members have applied the same entries.
-        before = len(self.acknowledged)
-        for _ in range(200):
-            self.clients.write()
-            self._advance(self.now + 20)
+                return
+
+    def _wait_for_catch_up(self) -> None:
+        """Run until all members have applied the same entries, but for at most `CATCH_UP_S_MAX`."""
         for _ in range(CATCH_UP_S_MAX):
             self._advance(self.now + 1_000)
-            if len({node.machine.last_applied.index for node in self._members()}) == 1:
-                break
-        self.returns.look()
-        assert len(self.acknowledged) > before, "progress: no write succeeded after all faults were healed"
-        self._check_healed()
+            applied_indexes = {node.machine.last_applied.index for node in self._members()}
+            if len(applied_indexes) == 1:
+                return
 
     def _members(self) -> list[SimNode]:
         """Return the nodes in the leader's configuration."""
@@ -179,6 +191,7 @@ class Simulation(SimCluster):
         return [node for node in self.nodes.values() if node.me in peers]
 
     def _check_healed(self) -> None:
+        """Require a leader, members that are all present and equal, and every acknowledged write."""
         leader = self.leader()
         assert leader is not None, "progress: no leader after all faults were healed"
         membership = leader.state.membership
@@ -187,7 +200,8 @@ class Simulation(SimCluster):
         states = {node.me.node_id: node.state.server_state() if node.engine else node.broken for node in members}
         applied = {node.machine.last_applied.index for node in members}
         assert len(applied) == 1, f"progress: nodes did not converge: {applied}, {states}"
-        assert len({node.machine.content() for node in members}) == 1, "state machine safety: members hold different states"
+        contents = {node.machine.content() for node in members}
+        assert len(contents) == 1, "state machine safety: members hold different states"
         missing = [peer for peer in sorted(membership.members()) if self.nodes[peer.node_id].me != peer]
         assert not missing, f"progress: {missing} did not come back"
         for log_id in self.acknowledged.values():

@@ -141,8 +141,8 @@ class Connection(asyncio.Protocol):
         self._loop.call_later(within_s, self.abort, "the peer opened a newer connection")
 
     def abort(self, reason: str) -> None:
-        """Close at once and drop the queued frames. `on_lost` is called afterwards. A connection
-        that is not established yet is closed as soon as it is established.
+        """Close at once and drop the queued frames. `on_lost` is called afterwards. If asyncio has
+        not called `connection_made` yet, the connection is closed in that call.
         """
         self._reason = self._reason or reason
         self.is_open = False
@@ -155,12 +155,13 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        if self._reason:
+        if self._reason:  # `abort` was called before there was a transport
             self._transport.abort()
             return
         tls = transport.get_extra_info("tls")
         self.certificate = tls.certificate if tls is not None else None
-        self.host = str((transport.get_extra_info("peername") or ("unknown",))[0])
+        peer_address = transport.get_extra_info("peername")
+        self.host = str(peer_address[0]) if peer_address else "unknown"
         self.is_open = True
         _tune(transport.get_extra_info("socket"))
         self.on_open()
@@ -171,13 +172,13 @@ class Connection(asyncio.Protocol):
         if self._rest:
             self._rest += data
             buffer = self._rest
+            is_one_frame = False
+        else:
+            # A frame begins with its own length, which includes the length field.
+            size = len(data)
+            is_one_frame = _LENGTH_BYTES <= size <= self.frame_bytes_max and LENGTH.unpack_from(data)[0] == size
         try:
-            # Nearly always, `data` is exactly one frame: it begins with its own length, and that length is allowed.
-            if (
-                buffer is data  # no earlier bytes wait
-                and self.is_open
-                and _LENGTH_BYTES <= len(data) == LENGTH.unpack_from(data)[0] <= self.frame_bytes_max
-            ):
+            if is_one_frame and self.is_open:  # the usual case, which needs no copy
                 self.on_frame(data)
                 return
             taken_bytes = self._take_frames(buffer)
@@ -187,19 +188,22 @@ class Connection(asyncio.Protocol):
             self.is_broken = True
             self.abort(str(error))
             return
-        if taken_bytes < len(buffer):
-            # A frame is incomplete. If it began before this call, `_rest` already holds it and need not be copied.
-            has_new_frame_begun = taken_bytes > 0 or not self._rest
-            if has_new_frame_begun:
-                self._rest = bytearray(buffer[taken_bytes:])
-                self._heartbeat_at = self._loop.time() + SLOW_FRAME_S
-        elif self._rest:
-            self._rest = bytearray()
+        if taken_bytes >= len(buffer):  # no frame is incomplete
+            if self._rest:
+                self._rest = bytearray()
+            return
+        if self._rest and not taken_bytes:  # the same frame is still incomplete, and `_rest` already holds it
+            return
+        self._rest = bytearray(buffer[taken_bytes:])
+        self._heartbeat_at = self._loop.time() + SLOW_FRAME_S
 
     def _pass_heartbeat(self) -> None:
         """Let the incomplete frame, which has just grown, act as a heartbeat if one is due."""
         now = self._loop.time()
-        if self.is_open and now >= self._heartbeat_at and (heartbeat := without_entries(self._rest)):
+        if not self.is_open or now < self._heartbeat_at:
+            return
+        heartbeat = without_entries(self._rest)
+        if heartbeat:
             self._heartbeat_at = now + SLOW_FRAME_S
             self.on_frame(heartbeat)
 

@@ -68,31 +68,41 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
     own = read_credentials(settings.cert, settings.key, settings.ca)
     if exposed := why_exposed(settings.key):
         raise TlsFileError(exposed, f"chmod 600 {settings.key}")
-    least = ssl.TLSVersion.TLSv1_3
-    # The rehearsal ignores dates. Their check is switched on afterwards.
-    peers_in = server_context(own, clients=ssl.CERT_REQUIRED, least=least, accept_expired=True)
-    peers_out = client_context(own, checks_host=False, least=least, accept_expired=True)
+    # Both contexts begin without the check of dates, so that an expired certificate passes the trial handshake.
+    peers_in = server_context(own, clients=ssl.CERT_REQUIRED, least=ssl.TLSVersion.TLSv1_3, accept_expired=True)
+    peers_out = client_context(own, checks_host=False, least=ssl.TLSVersion.TLSv1_3, accept_expired=True)
     if error := _rehearse(peers_in, peers_out):
         why = explain(error, str(settings.cert), own=own, theirs=own.chain[0])
         raise TlsFileError(f"other nodes would refuse this node's certificate: {why.detail}", why.hint)
+    _check_ca_file(own, settings)
+    _check_names_node(own.chain[0], node_id, settings)
+    if not settings.accept_expired:
+        for context in (peers_in, peers_out):
+            context.verify_flags &= ~NO_CHECK_TIME  # switches the check of dates on
+    clients_in = server_context(own, clients=ssl.CERT_OPTIONAL, accept_expired=settings.accept_expired)
+    return LoadedTls(settings, own, peers_in, peers_out, clients_in)
+
+
+def _check_ca_file(own: Credentials, settings: TlsSettings) -> None:
+    """Raise `TlsFileError` if the CA file holds only the node's certificate, unless that is self-signed."""
+    certificate = own.chain[0]
     trusts_only_itself = own.authorities == own.chain[:1]
-    is_self_signed = own.chain[0].issuer == own.chain[0].subject
+    is_self_signed = certificate.issuer == certificate.subject
     if trusts_only_itself and not is_self_signed:
         raise TlsFileError(
             f"{settings.ca} holds the certificate of this node instead of a CA",
             "set tls.ca to the CA's file, such as ca.crt",
         )
-    if node_id not in node_ids(own.chain[0], settings.domain):
+
+
+def _check_names_node(certificate: Certificate, node_id: NodeId, settings: TlsSettings) -> None:
+    """Raise `TlsFileError` if the certificate lacks the DNS name of the node."""
+    if node_id not in node_ids(certificate, settings.domain):
         wanted = node_name(node_id, settings.domain)
         raise TlsFileError(
-            f"{settings.cert} does not name {wanted}, only {', '.join(own.chain[0].names) or 'nothing'}",
+            f"{settings.cert} does not name {wanted}, only {', '.join(certificate.names) or 'nothing'}",
             f"create a certificate with the DNS name {wanted}, or correct tls.domain",
         )
-    if not settings.accept_expired:
-        for context in (peers_in, peers_out):
-            context.verify_flags &= ~NO_CHECK_TIME
-    clients_in = server_context(own, clients=ssl.CERT_OPTIONAL, accept_expired=settings.accept_expired)
-    return LoadedTls(settings, own, peers_in, peers_out, clients_in)
 
 
 def _authorities(loaded: LoadedTls) -> set[str]:
@@ -144,7 +154,7 @@ class NodeTls:
         """Returns, for each connected member, whether the connection uses TLS."""
         self._verified: set[str] = set()
         """The fingerprints of certificates that were verified against CAs which are all still trusted."""
-        self._trusted = WeakSet([] if loaded is None else [loaded.clients_in])
+        self._trusted_contexts = WeakSet([] if loaded is None else [loaded.clients_in])
         """The contexts for clients whose CAs are all still trusted."""
 
     def use(self, loaded: LoadedTls | None) -> None:
@@ -154,9 +164,9 @@ class NodeTls:
         if before is not None and loaded is not None and _authorities(before) - _authorities(loaded):
             # A CA was removed, so no earlier verification counts any more.
             self._verified.clear()
-            self._trusted.clear()
+            self._trusted_contexts.clear()
         if loaded is not None:
-            self._trusted.add(loaded.clients_in)
+            self._trusted_contexts.add(loaded.clients_in)
         self.on_change()
         self.on_change_for_clients()
 
@@ -189,7 +199,9 @@ class NodeTls:
         """
         if context is None:
             return self._allows_plaintext
-        return not has_certificate or self.loaded is None or context in self._trusted
+        if self.loaded is None or not has_certificate:
+            return True  # there are no CAs to check against, or there is no certificate to check
+        return context in self._trusted_contexts
 
     def why_distrusted(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
         """Return why an open connection must end under the present settings, or ""."""
@@ -222,6 +234,9 @@ class NodeTls:
     def count_refused(self, port: str, error: Exception, other: str) -> Explanation | None:
         """Count a failed handshake at a port, and return the reason. Return None if the other side
         only closed the connection.
+
+        Args:
+            other: What the explanation calls the other side.
         """
         if isinstance(error, ConnectionError):
             return None
@@ -247,8 +262,9 @@ class NodeTls:
             return "" if self._allows_plaintext else "it does not use TLS"
         if certificate.fingerprint in settings.refuse:
             return "its certificate is listed in tls.refuse"
-        named = node_ids(certificate, settings.domain)
-        if node_id in named or (node_id is None and named):
+        named_ids = node_ids(certificate, settings.domain)
+        is_named = bool(named_ids) if node_id is None else node_id in named_ids
+        if is_named:
             return ""
         wanted = f"node-ID.{settings.domain}" if node_id is None else node_name(node_id, settings.domain)
         return f"its certificate does not name {wanted}, only {', '.join(certificate.names) or 'nothing'}"

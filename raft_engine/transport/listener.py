@@ -1,7 +1,8 @@
 """Incoming connections: decide which peers may connect, and keep the connections for answers.
 
-A *boot* is one start of a node, and a hello lists the dialer's latest boots. An unknown boot is
-*verified* by dialing the member's own address (`rollback_detection`).
+The first frame of a connection is the *hello*, which says what the dialer wants. A *boot* is one start
+of a node, and a peer's hello lists its latest boots, newest first. An unknown boot is *verified* by
+dialing the member's own address, where the same boot must answer (`rollback_detection`).
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class Listener:
         self._boots: dict[Connection, Lineage] = {}
         """The boots that the peer behind each connection reported, newest first."""
         self._verifying: set[PeerId] = set()
-        self._answering = Tasks()
+        self._answer_tasks = Tasks()
         self._all_gone = asyncio.Event()
 
     async def start(self, address: str) -> str:
@@ -117,10 +118,9 @@ class Listener:
         """Close the peer's connection if it belongs to a boot other than `boot`. Messages of an
         outdated boot must not count.
         """
-        found = self._by_peer.get(peer)
-        if found is None:
+        if peer not in self._by_peer:
             return
-        connection, _ = found
+        connection, _ = self._by_peer[peer]
         boots = self._boots.get(connection, ())
         if boots and boots[0] != boot:
             connection.abort(f"node {peer.node_id} was restarted")
@@ -138,7 +138,7 @@ class Listener:
         """Stop listening; return when every connection is closed."""
         await self._acceptor.close()
         await self._port.close()
-        for task in self._answering:
+        for task in self._answer_tasks:
             task.cancel()
         for connection in list(self._open):
             connection.abort("this node is stopping")
@@ -163,9 +163,8 @@ class Listener:
         )
         self._open[connection] = None
         loop = asyncio.get_running_loop()
-        loop.call_later(
-            max(0.0, begun + HELLO_TIMEOUT_S - loop.time()), connection.abort_unless_established, "no handshake in time"
-        )
+        time_left_s = max(0.0, begun + HELLO_TIMEOUT_S - loop.time())
+        loop.call_later(time_left_s, connection.abort_unless_established, "no handshake in time")
         return connection
 
     def _make_room(self, host: str) -> None:
@@ -175,9 +174,9 @@ class Listener:
         Strangers that send nothing must not be able to keep members out.
         """
         silent = [connection for connection in self._open if connection.is_open and not connection.is_established]
-        of_host = [connection for connection in silent if connection.host == host]
-        if len(of_host) > SILENT_OF_HOST_MAX:
-            oldest = of_host[0]
+        silent_of_host = [connection for connection in silent if connection.host == host]
+        if len(silent_of_host) > SILENT_OF_HOST_MAX:
+            oldest = silent_of_host[0]
         elif sum(connection.is_open for connection in self._open) > INBOUND_COUNT_MAX:
             oldest = silent[0]  # `silent` contains at least the new connection
         else:
@@ -199,6 +198,7 @@ class Listener:
             self._all_gone.set()
 
     def _on_hello(self, connection: Connection, frame: bytes) -> None:
+        """Check the dialer's certificate, and pass its hello to the handler for that kind of hello."""
         hello = decode_hello(frame)
         if self.status_only and not isinstance(hello, StatusHello):
             connection.abort("the engine of this node is stopped")
@@ -221,20 +221,31 @@ class Listener:
             self._on_peer(connection, hello)
 
     def _on_peer(self, connection: Connection, hello: PeerHello) -> None:
+        """Handle the hello of a node that wants to exchange Raft messages."""
         me = self.identity.me
         peer = PeerId(hello.node_id, hello.incarnation)
-        refusal = self.identity.why_foreign(hello)
-        if not refusal and hello.node_id == me.node_id:
-            refusal = f"node id {hello.node_id} is this node's own"
-        if refusal:
-            self.warnings.warn("a peer is refused", f"{peer}: {refusal}", peer)
-            reply = self.succession.refusal(peer, hello, me) or Refused(f"{me} refuses {peer}: {refusal}")
+        if why := self._why_not_a_peer(hello):
+            self.warnings.warn("a peer is refused", f"{peer}: {why}", peer)
+            reply = self.succession.refusal(peer, hello, me) or Refused(f"{me} refuses {peer}: {why}")
             self._reply_and_end(connection, reply)
             return
         if PeerId(hello.wanted_node_id, hello.wanted_incarnation) != me:
             # The dialer wants another node or incarnation. The welcome tells it which one is here.
             self._reply_and_end(connection, self.identity.welcome())
             return
+        self._admit_or_verify(connection, hello, peer)
+
+    def _why_not_a_peer(self, hello: PeerHello) -> str:
+        """Return why the dialer cannot be another node of this cluster, or "" if it can."""
+        if why := self.identity.why_foreign(hello):
+            return why
+        if hello.node_id == self.identity.me.node_id:
+            return f"node id {hello.node_id} is this node's own"
+        return ""
+
+    def _admit_or_verify(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
+        """Admit a peer whose boot is known, or that has no address to verify it at. Otherwise verify the boot first."""
+        me = self.identity.me
         address = self.address_of(peer)
         if address is None or self.identity.boots.is_known(peer, hello.boots):
             self._admit(connection, hello, peer)
@@ -244,7 +255,7 @@ class Listener:
             # no frame is expected before the welcome
             connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
             self._verifying.add(peer)
-            self._answering.start(self._verify(connection, hello, peer, address))
+            self._answer_tasks.start(self._verify(connection, hello, peer, address))
 
     async def _verify(self, connection: Connection, hello: PeerHello, peer: PeerId, address: str) -> None:
         """Accept an unknown boot of a peer if the same boot answers at the member's address (docs/internals/design.md)."""
@@ -252,12 +263,7 @@ class Listener:
         try:
             welcome = await identify_peer(address, self.identity, peer.node_id, VERIFY_TIMEOUT_S)
         except TransportError as error:
-            if not self.knows_members():
-                self._admit(connection, hello, peer)
-                return
-            reason = f"{me} cannot verify the restart of {peer}: {error}"
-            self.warnings.warn("a restarted peer cannot be verified at its address", f"{peer}: {error}", peer)
-            self._reply_and_end(connection, Refused(reason, is_unverified=True))
+            self._on_unverifiable(connection, hello, peer, error)
             return
         finally:
             self._verifying.discard(peer)
@@ -269,16 +275,20 @@ class Listener:
         self.warnings.warn("a second process of a peer is refused", f"{peer}: {detail}", peer)
         self._reply_and_end(connection, Refused(f"{me} refuses {peer}: {detail}", is_displaced=True))
 
+    def _on_unverifiable(self, connection: Connection, hello: PeerHello, peer: PeerId, error: TransportError) -> None:
+        """Refuse a boot whose address gave no usable answer, unless this node knows no members (see `knows_members`)."""
+        if not self.knows_members():
+            self._admit(connection, hello, peer)
+            return
+        reason = f"{self.identity.me} cannot verify the restart of {peer}: {error}"
+        self.warnings.warn("a restarted peer cannot be verified at its address", f"{peer}: {error}", peer)
+        self._reply_and_end(connection, Refused(reason, is_unverified=True))
+
     def _admit(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
         """Accept a peer, unless it runs on an older copy of its data directory."""
         me = self.identity.me
-        stale = self.identity.boots.why_stale(peer, hello.boots)
-        if stale:
-            self.warnings.warn("a peer on an older copy of its data directory is refused", f"{peer}: {stale}", peer)
-            reason = f"{me} refuses {peer}: {stale}"
-            # `is_stale` fences the peer. If this node is muted, it must not fence anyone: it is itself
-            # excluded from the cluster, and what it knows of the peer may come from an older copy.
-            self._reply_and_end(connection, Refused(reason, is_stale=not self.identity.boots.is_muted()))
+        if why_stale := self.identity.boots.why_stale(peer, hello.boots):
+            self._refuse_stale(connection, peer, why_stale)
             return
         if not connection.is_open:
             return
@@ -293,6 +303,17 @@ class Listener:
         connection.frames_from_now_on(self._receiver_for(hello, peer, me), FRAME_BYTES_MAX)
         connection.carries_appends = True
         connection.send(encode_handshake(self.identity.welcome()))
+
+    def _refuse_stale(self, connection: Connection, peer: PeerId, why: str) -> None:
+        """Refuse a peer that runs on an older copy of its data directory.
+
+        A refusal with `is_stale` fences the peer. A muted node must not fence anyone: it is itself
+        excluded from the cluster, and what it knows of the peer may come from an older copy.
+        """
+        self.warnings.warn("a peer on an older copy of its data directory is refused", f"{peer}: {why}", peer)
+        reason = f"{self.identity.me} refuses {peer}: {why}"
+        may_fence = not self.identity.boots.is_muted()
+        self._reply_and_end(connection, Refused(reason, is_stale=may_fence))
 
     def _receiver_for(self, hello: PeerHello, peer: PeerId, me: PeerId) -> Callable[[bytes], None]:
         """Return the function that handles the frames of an admitted peer.
@@ -316,7 +337,8 @@ class Listener:
         older, _ = self._by_peer.pop(peer)
         reason = "the peer opened a newer connection"
         uses_tls = connection.certificate or older.certificate
-        if uses_tls and self._boots.get(older) == hello.boots:
+        is_same_boot = self._boots.get(older) == hello.boots
+        if uses_tls and is_same_boot:
             # The peer has replaced the connection, and its last messages may still be on their way.
             asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older.abort, reason)
         else:
@@ -338,16 +360,18 @@ class Listener:
             self._reply_and_end(connection, Refused(why))
         else:
             connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-            self._answering.start(self._tell_status(connection, self.status, hello.digest_at))
+            self._answer_tasks.start(self._tell_status(connection, self.status, hello.digest_at))
 
     def _why_outsider(self, hello: ForwardHello | StatusHello) -> str:
-        own = self.identity
-        is_member = (hello.version, hello.cluster, hello.cluster_id) == (WIRE_VERSION, own.cluster, own.cluster_id())
-        return "" if is_member else f"{own.me} belongs to another cluster, or speaks another wire version"
+        identity = self.identity
+        if (hello.version, hello.cluster, hello.cluster_id) == (WIRE_VERSION, identity.cluster, identity.cluster_id()):
+            return ""
+        return f"{identity.me} belongs to another cluster, or speaks another wire version"
 
     async def _tell_status(self, connection: Connection, status: StatusSource, digest_at: int | None) -> None:
         try:
-            reply = encode_handshake(StatusReply(msgspec.Raw(await status(digest_at))), STATUS_BYTES_MAX)
+            encoded_status = await status(digest_at)
+            reply = encode_handshake(StatusReply(msgspec.Raw(encoded_status)), STATUS_BYTES_MAX)
         except Exception as error:  # noqa: BLE001 (whatever the source raises, the asker gets an answer)
             self.warnings.warn("sending the status to a member failed", repr(error), error=error)
             reply = encode_handshake(Refused(f"the request failed: {error}"))
@@ -365,7 +389,7 @@ class Listener:
             self._reply_and_end(connection, Refused("it does not accept bootstrap requests"))
         else:
             connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-            self._answering.start(self._answer(connection, self.bootstrap, hello.request))
+            self._answer_tasks.start(self._answer(connection, self.bootstrap, hello.request))
 
     async def _answer(self, connection: Connection, bootstrap: BootstrapHandler, request: BootstrapRequest) -> None:
         try:

@@ -42,10 +42,10 @@ def end_sending(socket: asyncio.Transport) -> None:
 
 
 def _nothing() -> None:
-    """Do nothing. This and `_nothing_more` replace the callbacks of a finished handshake."""
+    """Do nothing. This and `_make_no_protocol` replace the callbacks of a finished handshake."""
 
 
-def _nothing_more(_layer: TlsLayer) -> asyncio.Protocol:
+def _make_no_protocol(_layer: TlsLayer) -> asyncio.Protocol:
     raise AssertionError("a handshake is done once")
 
 
@@ -92,11 +92,12 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._socket: asyncio.Transport
         self._lingering: asyncio.TimerHandle | None = None
         self._error: Exception | None = None
+        """Why decrypting failed after the handshake. The protocol gets it in `connection_lost`."""
         self.has_received = False
         """The other side has sent something."""
         self._is_over = False
         """Whether all further input is ignored."""
-        self._has_said_end = False
+        self._has_queued_close_notify = False
         self._stays_open: bool | None = None
         """Whether the protocol still sends although the other side's data has ended. It is None until
         that data ends.
@@ -117,7 +118,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def step(self) -> None:
         """Continue the handshake with what has arrived."""
-        if self._failed is None or self._socket.is_closing():
+        has_handshake_ended = self._failed is None
+        if has_handshake_ended or self._socket.is_closing():
             return
         try:
             self._ssl.do_handshake()
@@ -128,6 +130,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._refuse(error)
             return
         self._send()
+        self._start_protocol()
+
+    def _start_protocol(self) -> None:
+        """Hand the connection to the protocol after a successful handshake, unless `make` refuses the other side."""
         try:
             protocol = self._make(self)
         except Exception as error:  # noqa: BLE001 (the caller learns of it, not the event loop)
@@ -144,17 +150,19 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Drop the callbacks of the handshake. They form a reference cycle, and the garbage
         collector hardly ever runs in a node.
         """
-        self._make = _nothing_more
+        self._make = _make_no_protocol
         self._ready = TlsLayer.step
         self._closed = _nothing
 
     def _refuse(self, error: Exception) -> None:
-        """Abort a handshake. The other side must close first: if unread data were left, the kernel
-        would discard the alert with the reason.
+        """Send an alert, end the handshake, and give the other side `_LINGER_S` to close the socket.
+
+        Closing a socket with unread input resets the connection, and the alert with the reason could
+        be lost. So this side only stops sending.
         """
         self._is_over = True
         if not isinstance(error, ssl.SSLError):  # for its own errors, OpenSSL has already queued an alert
-            self._say_end()
+            self._queue_close_notify()
         self._send()
         if not self._socket.is_closing():
             end_sending(self._socket)
@@ -162,6 +170,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._fail(error)
 
     def _fail(self, error: Exception) -> None:
+        """Call `failed`, unless the handshake has already succeeded or failed."""
         failed = self._failed
         self._failed = None
         if failed is not None:
@@ -201,22 +210,25 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
                 self.close()
 
     def _decrypt(self) -> tuple[list[bytes], bool]:
-        """Return the data of all whole records, and whether the other side's data has ended."""
+        """Return the data of all whole records, and whether the other side's data has ended.
+
+        If OpenSSL reports an error, store it in `_error`, and return the data that came before it.
+        """
         parts: list[bytes] = []
         try:
             while part := self._ssl.read(_RECORD_BYTES_MAX):
                 parts.append(part)
                 if not self._incoming.pending:
                     return parts, False
-        except ssl.SSLWantReadError:
+        except ssl.SSLWantReadError:  # no further record is complete
             return parts, False
-        except ssl.SSLZeroReturnError:
+        except ssl.SSLZeroReturnError:  # the other side has sent `close_notify`
             return parts, True
         except ssl.SSLError as error:
             self._error = self._describe(error)
             self._is_over = True
             return parts, False
-        return parts, True
+        return parts, True  # an empty read also means `close_notify`
 
     def eof_received(self) -> bool:
         """Return whether the socket stays open."""
@@ -243,6 +255,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._protocol = None  # breaks a reference cycle
             protocol.connection_lost(self._error or exc)
             return
+        # The handshake never succeeded.
         self._fail(exc or ConnectionResetError("the connection was closed during the TLS handshake"))
         closed = self._closed
         self._release()
@@ -259,7 +272,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     # -- transport of the protocol -----------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if not data or self._has_said_end or self._socket.is_closing():
+        if not data or self._has_queued_close_notify or self._socket.is_closing():
             return
         sent = self._ssl.write(data)
         if sent < len(data):
@@ -272,18 +285,18 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self._outgoing.pending and not self._socket.is_closing():
             self._socket.write(self._outgoing.read())
 
-    def _say_end(self) -> None:
-        """Tell the other side that no more data follows, so that it can distinguish this from a
-        broken connection.
+    def _queue_close_notify(self) -> None:
+        """Queue the TLS alert `close_notify`, once. It lets the other side distinguish the end of the
+        data from a broken connection.
         """
-        if not self._has_said_end:
-            self._has_said_end = True
+        if not self._has_queued_close_notify:
+            self._has_queued_close_notify = True
             with contextlib.suppress(ssl.SSLError):
                 self._ssl.unwrap()  # raises because it would wait for the other side's close
 
     def close(self) -> None:
         """Send the queued data, then close. This method does not wait for the other side to close."""
-        self._say_end()
+        self._queue_close_notify()
         self._send()
         self._socket.close()
 
@@ -294,7 +307,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         return True
 
     def write_eof(self) -> None:
-        self._say_end()
+        self._queue_close_notify()
         self._send()
         end_sending(self._socket)
 

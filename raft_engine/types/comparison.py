@@ -77,16 +77,18 @@ def compare(
     missing: list[NodeId] = []
     for node in sorted(set(voters) - {me}):
         answer = answers.get(node)
-        if answer is not None and answer.program != own.program:
+        if answer is None:
+            missing.append(node)
+        elif answer.program != own.program:
             not_comparable.append(node)
-        elif answer is None or not answer.digest:
+        elif not answer.digest:
             missing.append(node)
         else:
             digests[node] = answer.digest
-    counts = Counter(digests.values())
+    voters_by_digest = Counter(digests.values())
     if me in voters:
-        counts[own.digest] += 1
-    agreed = [digest for digest, count in counts.items() if 2 * count > len(voters)]
+        voters_by_digest[own.digest] += 1
+    majority_digests = [digest for digest, count in voters_by_digest.items() if 2 * count > len(voters)]  # at most one
     return Comparison(
         finished_at=now,
         index=index,
@@ -94,6 +96,6 @@ def compare(
         differing=tuple(node for node, digest in digests.items() if digest != own.digest),
         not_comparable=tuple(not_comparable),
         missing=tuple(missing),
-        has_majority=bool(agreed),
-        is_in_majority=own.digest in agreed,
+        has_majority=bool(majority_digests),
+        is_in_majority=own.digest in majority_digests,
     )

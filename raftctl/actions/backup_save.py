@@ -37,11 +37,11 @@ from raftctl.text import human_seconds, node_list, printable
 FIRST_BYTES: Final = DESCRIPTION_BYTES_MAX + 4096
 """The size of the first part of a download, which contains the whole description."""
 PART_BYTES_MAX: Final = 16 * 1024 * 1024
-_SOON_S: Final = 1.0
+_FAST_PART_S: Final = 1.0
 """If a part arrives within this time, the next part is twice as large."""
-_SHOWN_FROM_BYTES: Final = 8 * 1024 * 1024
+_PROGRESS_BAR_BYTES_MIN: Final = 8 * 1024 * 1024
 """No progress bar is shown for a smaller backup."""
-_MADE_POLL_S: Final = 30.0
+_FIRST_PART_POLL_S: Final = 30.0
 _BUSY_POLL_S: Final = 5.0
 _LAST_TRY_S: Final = 2.0
 """A busy node is not asked again with less time left than this, because a timeout would then hide that it is busy."""
@@ -175,18 +175,7 @@ class Saver:
             forget: The beginning of the id of another cluster, whose backups are deleted.
         """
         observed = self._session.observe_with_leader()
-        removed: list[Path] = []
-        if target is not None and observed.view is not None and (keep.is_limited or forget):
-            cluster_id = observed.view.cluster_id
-            try:
-                with self._session.deadline.paused():
-                    removed = target.expendable(
-                        observed.cluster, cluster_id, keep, forget, saved=None, current=not self._stale
-                    )
-            except OSError as error:
-                self._session.output.warn(f"older backups cannot be listed: {error}")
-            for path in target.damaged:
-                self._session.output.warn(f"{printable(str(path))} is damaged, and does not count towards --keep")
+        removed = [] if target is None else self._plan_deletions(target, observed, keep, forget)
         node = self._choose_node(observed) if self._session.flags.dry_run else self._node
         of_node = f" of node {node}" if node else ""
         return SavePlan(
@@ -201,6 +190,24 @@ class Saver:
             forget=forget,
             removed=removed,
         )
+
+    def _plan_deletions(self, target: Target, observed: Observation, keep: Retention, forget: str | None) -> list[Path]:
+        """Return the older backups to delete once the new one is saved, and warn of damaged ones."""
+        wants_deletions = keep.is_limited or forget
+        if observed.view is None or not wants_deletions:
+            return []
+        cluster_id = observed.view.cluster_id
+        expendable: list[Path] = []
+        try:
+            with self._session.deadline.paused():
+                expendable = target.expendable(
+                    observed.cluster, cluster_id, keep, forget, saved=None, current=not self._stale
+                )
+        except OSError as error:
+            self._session.output.warn(f"older backups cannot be listed: {error}")
+        for path in target.damaged:
+            self._session.output.warn(f"{printable(str(path))} is damaged, and does not count towards --keep")
+        return expendable
 
     # -- into a file -------------------------------------------------------------------------------
 
@@ -218,25 +225,24 @@ class Saver:
             is_resumed = False
             observed = self._session.observe()
             part, source = self._begin_download(target, observed)
-        summary, final = completed
+        summary, final_path = completed
         self._drop(source)
         about = summary.about
-        leader = observed.leader
         # A resumed backup was made before this command, so it lacks any entry that was written since.
-        has_all = not is_resumed or (leader is not None and index_of(leader.last_log) <= about.last_log_id.index)
-        recording = record(self._session, summary, str(final.absolute()))
+        has_every_entry = not is_resumed or _covers_log_of_leader(about, observed)
+        recording = record(self._session, summary, str(final_path.absolute()))
         to_delete = [] if recording.failure else plan.removed
-        removed, others = self._prune(target, about, final, plan, to_delete)
+        removed, others = self._prune(target, about, final_path, plan, to_delete)
         return Saved(
             node=source.node,
             summary=summary,
-            path=final,
+            path=final_path,
             recording=recording,
             removed=removed,
             others=others,
             damaged=target.damaged,
             resumed=is_resumed,
-            up_to_date=about.current and has_all,
+            up_to_date=about.current and has_every_entry,
         )
 
     def _begin_download(self, target: Target, observed: Observation) -> tuple[PartFile, Source]:
@@ -255,8 +261,8 @@ class Saver:
             summary = self._fetch(source, str(part.path), part.pieces(), part.size, part.append)
             part.sync()
             _read_back(part, summary.sha256)
-            final = part.path.with_suffix("")
-            part.finish(final)
+            final_path = part.path.with_suffix("")
+            part.finish(final_path)
         except CtlError as error:
             if error.code == "damaged" and is_resumed:
                 self._session.output.note(f"{printable(error.message)}; starting over")
@@ -271,7 +277,7 @@ class Saver:
             return None
         finally:
             part.close()
-        return summary, final
+        return summary, final_path
 
     def _resume_or_clean_up(self, target: Target, observed: Observation) -> tuple[PartFile, Source] | None:
         """Return an unfinished file whose download can be resumed, and remove the files that cannot be resumed."""
@@ -287,16 +293,17 @@ class Saver:
         return None
 
     def _resumable_source(self, about: BackupDescription, size: int, observed: Observation) -> Source | None:
+        """Return the source of an unfinished file of `size` bytes, or None if its download cannot be resumed."""
         if not self._is_as_asked(about):
             return None
         is_of_cluster = observed.view is not None and observed.view.cluster_id == about.cluster_id
         if not is_of_cluster or observed.status(about.node_id) is None:
             return None
         try:
-            first = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
+            last_byte = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
         except CtlError:
             return None
-        return Source(about.node_id, about.id, first, about)
+        return Source(about.node_id, about.id, last_byte, about)
 
     def _is_as_asked(self, about: BackupDescription) -> bool:
         """Return whether the options of this command allow a backup that an earlier command began."""
@@ -323,9 +330,9 @@ class Saver:
         return part
 
     def _prune(
-        self, target: Target, about: BackupDescription, saved: Path, plan: SavePlan, planned: list[Path]
+        self, target: Target, about: BackupDescription, saved: Path, plan: SavePlan, to_delete: list[Path]
     ) -> tuple[list[Path], dict[str, int]]:
-        """Delete the planned files that are still expendable. Return the deleted files, and the number
+        """Delete the files in `to_delete` that are still expendable. Return the deleted files, and the number
         of backups that are left of each other cluster.
         """
         removed: list[Path] = []
@@ -334,13 +341,18 @@ class Saver:
         name = about.cluster
         cluster_id = about.cluster_id
         try:
-            if planned:
-                still = set(target.expendable(name, cluster_id, plan.keep, plan.forget, saved=saved, current=about.current))
-                for path in planned:
-                    if path in still:
+            if to_delete:
+                still_expendable = set(
+                    target.expendable(name, cluster_id, plan.keep, plan.forget, saved=saved, current=about.current)
+                )
+                for path in to_delete:
+                    if path in still_expendable:
                         delete(path)
                         removed.append(path)
-            return removed, {other: len(paths) for other, paths in target.backups(name).items() if other != cluster_id}
+            backups_by_cluster = target.backups(name)
+            return removed, {
+                other_id: len(paths) for other_id, paths in backups_by_cluster.items() if other_id != cluster_id
+            }
         except OSError as error:
             self._session.output.warn(f"older backups could not be removed: {error}")
             return removed, {}
@@ -362,9 +374,9 @@ class Saver:
                 raise CtlError("target_failed", f"{lost}; the output is not a usable backup") from lost
 
         try:
-            write(source.first.data)
-            first = source.first.data
-            summary = self._fetch(source, "the output", iter([first]), len(first), write)
+            beginning = source.first.data
+            write(beginning)
+            summary = self._fetch(source, "the output", iter([beginning]), len(beginning), write)
         except CtlError as error:
             if error.code not in _NODE_FAILED:
                 self._drop(source)
@@ -382,40 +394,44 @@ class Saver:
         Raises:
             CtlError: No node can make the backup in time, or there is no quorum.
         """
-        gives_up_at = time.monotonic() + _QUORUM_WITHIN_S
+        quorum_deadline = time.monotonic() + _QUORUM_WITHIN_S
         while True:
             node = self._choose_node(observed)
             try:
                 return self._made_by(node)
             except CtlError as error:
+                if error.code not in _NODE_FAILED | _NO_QUORUM:
+                    raise
+                if error.code in _NO_QUORUM and time.monotonic() >= quorum_deadline:
+                    hint = "to save the data of one node without a quorum, add --stale"
+                    raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
                 if error.code in _NODE_FAILED:
                     self._note_failure(node, error)
-                elif error.code in _NO_QUORUM:
-                    if time.monotonic() >= gives_up_at:
-                        hint = "to save the data of one node without a quorum, add --stale"
-                        raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
-                else:
-                    raise
-                # `_choose_node` waits for a busy node. After any other error, pause here.
-                if error.code != "busy" and not self._session.deadline.again(every_s=0.5):
+                needs_pause = error.code != "busy"  # `_choose_node` itself waits for a busy node
+                if needs_pause and not self._session.deadline.again(every_s=0.5):
                     raise
             observed = self._session.observe()
 
     def _choose_node(self, observed: Observation) -> int:
-        """Return the node to ask next. If only busy nodes are left, wait and consider all nodes again."""
-        if self._node is not None:
-            self._wait_for_busy()
-            if observed.status(self._node) is None:
-                known = ", ".join(str(status.node_id) for status in observed.statuses)
-                raise CtlError("node_not_found", f"node {self._node} does not answer; reachable nodes: {known}")
-            return self._node
+        """Return the node to ask next: the one that the operator named, or else the most suitable one."""
+        if self._node is None:
+            return self._most_suitable_node(observed)
+        self._wait_for_busy()
+        if observed.status(self._node) is None:
+            reachable = ", ".join(str(status.node_id) for status in observed.statuses)
+            raise CtlError("node_not_found", f"node {self._node} does not answer; reachable nodes: {reachable}")
+        return self._node
+
+    def _most_suitable_node(self, observed: Observation) -> int:
+        """Return the best node that has not failed. If only busy nodes are left, wait and consider all nodes again."""
+        failures = {node: error.message for node, error in self._failed.items()}
         try:
-            failed = {node: error.message for node, error in self._failed.items()}
-            return sources(observed, stale=self._stale and not self._skip_damaged, failed=failed)[0].node_id
+            best_first = sources(observed, stale=self._stale and not self._skip_damaged, failed=failures)
         except CtlError:
             if not self._wait_for_busy():
                 raise
-            return self._choose_node(observed)
+            return self._most_suitable_node(observed)
+        return best_first[0].node_id
 
     def _wait_for_busy(self) -> bool:
         """If any node was busy with another backup, wait a moment and return True.
@@ -471,67 +487,73 @@ class Saver:
 
     def _first(self, node: int, backup_id: str) -> BackupPart | None:
         """Return the beginning of a backup, or None if the node is still making the backup."""
-        wait_s = self._session.deadline.server_wait_s(_MADE_POLL_S, is_needed=True)
+        wait_s = self._session.deadline.server_wait_s(_FIRST_PART_POLL_S, is_needed=True)
         with ignoring("timed_out"):
             return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
         return None
 
-    def _fetch(self, source: Source, name: str, held: Iterator[bytes], size: int, take: Callable[[bytes], None]) -> Summary:
+    def _fetch(
+        self, source: Source, name: str, downloaded: Iterator[bytes], downloaded_bytes: int, write: Callable[[bytes], None]
+    ) -> Summary:
         """Download the rest of a backup, and verify the whole backup while it arrives.
 
         Args:
             name: What error messages call the backup.
-            held: Yields the bytes that were downloaded already.
-            size: The number of those bytes. The download continues there.
-            take: Is called with each part that arrives, to write it.
+            downloaded: Yields the bytes that were downloaded already.
+            downloaded_bytes: The number of those bytes. The download continues there.
+            write: Is called with each part that arrives.
 
         Raises:
             CtlError: `damaged`, or the download failed.
         """
         latest_part = source.first  # only the final part is sure to carry the checksum
+        is_small = source.first.size_bytes < _PROGRESS_BAR_BYTES_MIN
+        with self._session.output.progress("saving", hidden=is_small) as bar:
 
-        def rest() -> Iterator[bytes]:
-            nonlocal latest_part
-            fetched_bytes = size
-            for part in self._rest(source, size):
-                latest_part = part
-                take(part.data)
-                fetched_bytes += len(part.data)
-                bar.update(fetched_bytes, max(fetched_bytes, part.size_bytes), "bytes")
-                yield part.data
+            def download_and_write() -> Iterator[bytes]:
+                nonlocal latest_part
+                fetched_bytes = downloaded_bytes
+                for part in self._rest(source, downloaded_bytes):
+                    latest_part = part
+                    write(part.data)
+                    fetched_bytes += len(part.data)
+                    bar.update(fetched_bytes, max(fetched_bytes, part.size_bytes), "bytes")
+                    yield part.data
 
-        with self._session.output.progress("saving", hidden=latest_part.size_bytes < _SHOWN_FROM_BYTES) as bar:
-            summary = BackupFile(_Arriving(chain(held, rest())), name).read_to_the_end()
+            # Reading this stream drives the download.
+            whole_backup = _Arriving(chain(downloaded, download_and_write()))
+            summary = BackupFile(whole_backup, name).read_to_the_end()
         if summary.sha256 != latest_part.sha256:
             message = f"the checksum of {name} differs from the one that node {source.node} reports"
             raise CtlError("damaged", message, hint="repeat the command")
         return summary
 
-    def _rest(self, source: Source, begin: int) -> Iterator[BackupPart]:
-        """Yield the parts of the backup from byte `begin` on. A failed request for a part is retried a few times."""
+    def _rest(self, source: Source, offset: int) -> Iterator[BackupPart]:
+        """Yield the parts of the backup from byte `offset` on. A failed request for a part is retried a few times.
+
+        The size that a part reports is an estimate until a part carries the checksum.
+        """
         part = source.first
-        count = FIRST_BYTES
-        tries = 0
-        while part.sha256 is None or begin < part.size_bytes:
+        part_bytes = FIRST_BYTES
+        failures_in_a_row = 0
+        while part.sha256 is None or offset < part.size_bytes:
             asked_at = time.monotonic()
             try:
-                part = self._session.engine.backup_part(source.node, source.id, begin, count, wait_s=0.0)
+                part = self._session.engine.backup_part(source.node, source.id, offset, part_bytes, wait_s=0.0)
             except CtlError as error:
-                tries += 1
+                failures_in_a_row += 1
                 if self._session.deadline.is_over:
-                    size = f"{part.size_bytes}" if part.sha256 else f"about {part.size_bytes}"
-                    message = f"{begin} of {size} bytes were fetched before the timeout"
-                    raise CtlError("out_of_time", message, hint="repeat the command to resume the download") from error
-                if error.code != "unreachable" or tries == _SAME_NODE_TRIES:
+                    raise _download_timed_out(offset, part) from error
+                if error.code != "unreachable" or failures_in_a_row == _SAME_NODE_TRIES:
                     raise
-                count = FIRST_BYTES
-                time.sleep(0.5 * tries)
+                part_bytes = FIRST_BYTES
+                time.sleep(0.5 * failures_in_a_row)
                 continue
-            tries = 0
+            failures_in_a_row = 0
             yield part
-            begin += len(part.data)
-            if time.monotonic() - asked_at < _SOON_S:
-                count = min(2 * count, PART_BYTES_MAX)
+            offset += len(part.data)
+            if time.monotonic() - asked_at < _FAST_PART_S:
+                part_bytes = min(2 * part_bytes, PART_BYTES_MAX)
 
     def _drop(self, source: Source) -> None:
         """Let the node free the space of the backup. Without this request the node does so after ten
@@ -542,6 +564,18 @@ class Saver:
         except CtlError as error:
             self._session.output.note(f"node {source.node} keeps the backup for ten minutes: {printable(error.message)}")
         self._session.changes.seen()
+
+
+def _covers_log_of_leader(about: BackupDescription, observed: Observation) -> bool:
+    """Return whether a leader was observed, and the backup reaches the last index of its log."""
+    leader = observed.leader
+    return leader is not None and index_of(leader.last_log) <= about.last_log_id.index
+
+
+def _download_timed_out(fetched_bytes: int, latest_part: BackupPart) -> CtlError:
+    total = f"{latest_part.size_bytes}" if latest_part.sha256 else f"about {latest_part.size_bytes}"
+    message = f"{fetched_bytes} of {total} bytes were fetched before the timeout"
+    return CtlError("out_of_time", message, hint="repeat the command to resume the download")
 
 
 def _read_back(part: PartFile, sha256: str) -> None:
@@ -573,7 +607,7 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
     if about.left_out is not None:
         return Recording(is_recorded=False, failure="it lacks damaged keys")
     last = about.last_log_id
-    mine = BackupRecord(
+    new_record = BackupRecord(
         taken_at=about.taken_at,
         last_log_id=RecordedLogId(last.term, last.node_id, last.index),
         size_bytes=summary.size_bytes,
@@ -582,41 +616,54 @@ def record(session: Session, summary: Summary, path: str) -> Recording:
         path=path,
         cluster_id=about.cluster_id,
     )
-    if (ahead_s := (mine.time - now()).total_seconds()) > CLOCK_TOLERANCE_S:
+    ahead_s = (new_record.time - now()).total_seconds()
+    if ahead_s > CLOCK_TOLERANCE_S:
         session.output.warn(
             f"the backup is dated {human_seconds(ahead_s)} in the future", "check the clocks", Command("doctor")
         )
-    why = ""
+    return _record_with_retries(session, new_record)
+
+
+def _record_with_retries(session: Session, new_record: BackupRecord) -> Recording:
+    """Write the record. Try again after a transient error or a concurrent write, while tries and time are left."""
+    failure = ""
     for _ in range(_RECORD_TRIES):
         try:
-            recorded, revision = record_and_revision(session)
-            if recorded is not None and _is_later(recorded, revision or 0, mine):
-                session.output.note(
-                    "this backup was not recorded, because a newer one already is: "
-                    f"entry {recorded.last_log_id.index}, {printable(recorded.path)}"
-                )
-                return Recording(is_recorded=False)
-            request_id = secrets.token_hex(16)
-            value = encode_record(mine)
-            session.client.kv_put(RECORD_KEY, value, revision=revision, create=revision is None, request_id=request_id)
+            return _record_unless_superseded(session, new_record)
         except CtlError as error:
-            why = error.message
+            failure = error.message
             is_worth_retrying = error.is_transient or error.code == "precondition_failed"
             if not is_worth_retrying or not session.deadline.again(every_s=0.5):
                 break
-        else:
-            session.changes.seen()
-            return Recording(is_recorded=True)
     session.changes.seen()
-    return Recording(is_recorded=False, failure=why)
+    return Recording(is_recorded=False, failure=failure)
 
 
-def _is_later(recorded: BackupRecord, revision: int, mine: BackupRecord) -> bool:
-    """Return whether the recorded backup is newer than `mine`.
+def _record_unless_superseded(session: Session, new_record: BackupRecord) -> Recording:
+    """Read the cluster's record, and replace it unless it describes a later backup.
+
+    Raises:
+        CtlError: A request failed. The code is `precondition_failed` if the record changed after it was read.
+    """
+    recorded, revision = record_and_revision(session)
+    if recorded is not None and _is_later(recorded, revision or 0, new_record):
+        session.output.note(
+            "this backup was not recorded, because a newer one already is: "
+            f"entry {recorded.last_log_id.index}, {printable(recorded.path)}"
+        )
+        return Recording(is_recorded=False)
+    request_id = secrets.token_hex(16)
+    value = encode_record(new_record)
+    session.client.kv_put(RECORD_KEY, value, revision=revision, create=revision is None, request_id=request_id)
+    session.changes.seen()
+    return Recording(is_recorded=True)
+
+
+def _is_later(recorded: BackupRecord, revision: int, new_record: BackupRecord) -> bool:
+    """Return whether the recorded backup is of the same cluster as `new_record`, and newer.
 
     `revision` is the log index at which the record was written. A record is believed only if it was written
     after the last entry of the backup that it describes.
     """
-    return (
-        recorded.is_of(mine.cluster_id) and recorded.last_log_id > mine.last_log_id and recorded.last_log_id.index < revision
-    )
+    is_believable = recorded.last_log_id.index < revision
+    return recorded.is_of(new_record.cluster_id) and recorded.last_log_id > new_record.last_log_id and is_believable

@@ -4,13 +4,14 @@
     Simulation(seed=7, watch=recorder.watch).run(20)
     recorder.lines
 
-Each event of a core becomes one or more lines. The first lines describe the event itself (writes
+Each event of a core becomes zero or more lines. The first lines describe the event itself (writes
 are durable, a leader's entries came, a vote was requested). The other lines describe what else the
 node did (it won an election, committed, appended or purged). The last line of an event has the
-node's state after it. TLC decides whether the specification allows each line (scripts/traces.py).
-This module judges nothing. The specification does not cover a node that is wiped with its vote kept
-(spec/RejoinKept.tla is its model) or set back to an older image of its disk. The recording ends
-there.
+node's state after it. This module judges nothing: the model checker TLC decides whether the
+specification allows each line (scripts/traces.py).
+
+The recording ends when a node is wiped with its vote kept, or is set back to an older image of its
+disk, because the specification covers neither. spec/RejoinKept.tla models the first case.
 
 Source: Cirstea, Kuppe, Merz, "Validating Traces of Distributed Programs Against TLA+
 Specifications" (2024); CCF's trace validation (NSDI 2025).
@@ -95,6 +96,14 @@ class _Watched:
     installing_term: int = 0
     """The term of the leader that sent the snapshot which is being received or installed."""
 
+    def pop_flushed(self, upto: IoId) -> int:
+        """Remove the writes up to `upto` from `outstanding`, and return their number."""
+        count = 0
+        while self.outstanding and self.outstanding[0] <= upto:
+            self.outstanding.popleft()
+            count += 1
+        return count
+
 
 class TraceRecorder:
     """Collects the lines of one simulation. Give its `watch` to the simulation."""
@@ -115,8 +124,8 @@ class TraceRecorder:
         and n3b is the second.
         """
         if peer not in self.names:
-            earlier = sum(other.node_id == peer.node_id for other in self.names)
-            self.names[peer] = f"n{peer.node_id}{_SUFFIXES[earlier]}"
+            earlier_incarnations = sum(other.node_id == peer.node_id for other in self.names)
+            self.names[peer] = f"n{peer.node_id}{_SUFFIXES[earlier_incarnations]}"
         return self.names[peer]
 
     def watch(self, node: SimNode, notice: Notice, commands: list[Command], now: float) -> None:
@@ -154,20 +163,23 @@ class TraceRecorder:
         """Record the lines for an event that the core has handled."""
         watched = self._watched[me]
         before = watched.after
-        writes = [command for command in commands if isinstance(command, LogCommand)]
-        lines = [*self._event_steps(me, state, event, commands, watched)]
-        lines += self._further_steps(me, state, before, event, commands)
-        watched.outstanding.extend(command.io_id for command in writes)
+        lines = [
+            *self._event_steps(me, state, event, commands, watched),
+            *self._further_steps(me, state, before, event, commands),
+        ]
+        watched.outstanding.extend(command.io_id for command in commands if isinstance(command, LogCommand))
         after = replace(after_of(state), pending=len(watched.outstanding))
         watched.after = after
-        if not lines and after != before:
-            # the specification does not have such a step, so TLC reports it
-            lines.append(Line("Nothing", self.name(me)))
-        if _is_idle(lines) and after == before and not watched.outstanding:
+        has_changed = after != before
+        if not lines:
+            if has_changed:
+                # No step explains the change. The specification has no step `Nothing`, so TLC reports this line.
+                self.lines.append(Line("Nothing", self.name(me), after=after))
+            return
+        if _is_idle(lines) and not has_changed and not watched.outstanding:
             return  # a heartbeat that changed nothing is not recorded
-        if lines:
-            lines[-1] = replace(lines[-1], after=after)
-            self.lines += lines
+        lines[-1] = replace(lines[-1], after=after)
+        self.lines += lines
 
     def _event_steps(
         self, me: PeerId, state: RaftState, event: Event, commands: list[Command], watched: _Watched
@@ -175,30 +187,22 @@ class TraceRecorder:
         """Return the steps for the event itself, and update `watched` for a flush or a snapshot chunk."""
         server = self.name(me)
         if isinstance(event, LogIoFlushed):
-            count = 0
-            while watched.outstanding and watched.outstanding[0] <= event.io_id:
-                watched.outstanding.popleft()
-                count += 1
-            return [Line("Flush", server, (count,))] if count else []
+            flushed_writes = watched.pop_flushed(event.io_id)
+            return [Line("Flush", server, (flushed_writes,))] if flushed_writes else []
         if isinstance(event, SnapshotInstalled):
             return [Line("Install", server, (watched.installing_term, event.meta.last_log_id.index))]
         if not isinstance(event, MessageReceived):
             return []
-        message = event.message
-        before = watched.after
-        if isinstance(message, VoteRequest) and _is_granted(state, event.sender, message, commands):
-            step = "PreGrant" if message.pre_vote else "Grant"
-            last = message.last_log_id
-            return [Line(step, server, (message.term, last.term, last.index), self.name(event.sender))]
-        if not isinstance(message, AppendRequest | SnapshotChunk) or not _follows(state, before, event.sender, message):
-            return []
-        term = message.vote.term
-        if isinstance(message, SnapshotChunk):
+        sender, message = event.sender, event.message
+        if isinstance(message, VoteRequest) and _is_granted(state, sender, message, commands):
+            return [_grant_step(server, self.name(sender), message)]
+        if isinstance(message, AppendRequest) and _follows(state, watched.after, sender, message):
+            return [_append_step(server, message)]
+        if isinstance(message, SnapshotChunk) and _follows(state, watched.after, sender, message):
             if state.installing is None:
-                watched.installing_term = term
-            return [Line("Chunk", server, (term, message.meta.last_log_id.index))]
-        upto = message.entries[-1].index if message.entries else message.prev.index
-        return [Line("Append", server, (term, message.prev.index, message.prev.term, upto, message.committed))]
+                watched.installing_term = message.vote.term
+            return [Line("Chunk", server, (message.vote.term, message.meta.last_log_id.index))]
+        return []
 
     def _further_steps(
         self, me: PeerId, state: RaftState, before: After, event: Event, commands: list[Command]
@@ -207,16 +211,11 @@ class TraceRecorder:
         server = self.name(me)
         after = after_of(state)
         message = event.message if isinstance(event, MessageReceived) else None
-        lines = _of_elections(server, before, after, message)
-        appends = [command.entries for command in commands if isinstance(command, AppendEntries)]
-        if lines and lines[-1].step == "Win":
-            appends = appends[1:]  # the first entry of a leader is part of the `Win` step
+        lines = _election_steps(server, before, after, message)
         is_from_a_leader = isinstance(message, AppendRequest | SnapshotChunk)
         acted_as_leader = "leader" in {before.role, after.role} and not is_from_a_leader
         if acted_as_leader:
-            if after.committed > before.committed:
-                lines.append(Line("Commit", server, (after.committed,)))
-            lines += [Line("Lead", server, entries=_entries(entries)) for entries in appends]
+            lines += _leader_steps(server, before, after, commands)
         if _steps_down(before, after, message):
             lines.append(Line("StepDown", server))
         if isinstance(event, SnapshotBuilt) and after.snapshot > before.snapshot:
@@ -264,7 +263,34 @@ def _follows(state: RaftState, before: After, sender: PeerId, message: AppendReq
     return state.vote == wanted and message.vote.term >= before.term and state.leader is None
 
 
-def _of_elections(server: str, before: After, after: After, message: Message | None) -> list[Line]:
+def _grant_step(server: str, candidate: str, request: VoteRequest) -> Line:
+    step = "PreGrant" if request.pre_vote else "Grant"
+    last_log_id = request.last_log_id
+    return Line(step, server, (request.term, last_log_id.term, last_log_id.index), candidate)
+
+
+def _append_step(server: str, request: AppendRequest) -> Line:
+    prev = request.prev
+    upto = request.entries[-1].index if request.entries else prev.index
+    return Line("Append", server, (request.vote.term, prev.index, prev.term, upto, request.committed))
+
+
+def _leader_steps(server: str, before: After, after: After, commands: list[Command]) -> list[Line]:
+    """Return the steps in which a leader committed and appended entries."""
+    lines = []
+    if after.committed > before.committed:
+        lines.append(Line("Commit", server, (after.committed,)))
+    batches = [command.entries for command in commands if isinstance(command, AppendEntries)]
+    if _has_won(before, after):
+        batches = batches[1:]  # the first entry of a leader is part of the `Win` step
+    return lines + [Line("Lead", server, entries=_entries(batch)) for batch in batches]
+
+
+def _has_won(before: After, after: After) -> bool:
+    return after.role == "leader" and before.role != "leader"
+
+
+def _election_steps(server: str, before: After, after: After, message: Message | None) -> list[Line]:
     """Return the steps that changed the vote and the role."""
     lines = []
     if after.term > before.term and after.voted_for == "nobody":
@@ -274,7 +300,7 @@ def _of_elections(server: str, before: After, after: After, message: Message | N
     if after.role == "candidate" and after.term > before.term:
         won_pre_vote = before.role == "pre" and isinstance(message, VoteResponse)
         lines.append(Line("Campaign", server, (after.term, int(won_pre_vote))))
-    if after.role == "leader" and before.role != "leader":
+    if _has_won(before, after):
         lines.append(Line("Win", server))
     return lines
 
@@ -283,20 +309,21 @@ def _steps_down(before: After, after: After, message: Message | None) -> bool:
     """Return whether the node gave up a role for a reason that no other step of the event
     covers.
     """
-    if after.role != "follower" or before.role == "follower" or after.term > before.term:
+    became_follower = after.role == "follower" and before.role != "follower"
+    if not became_follower or after.term > before.term:
         return False
-    follows = isinstance(message, AppendRequest | SnapshotChunk) and after.known_to_lead
-    grants = isinstance(message, VoteRequest) and not message.pre_vote and not after.known_to_lead
-    return not (follows or grants)
+    follows_leader = isinstance(message, AppendRequest | SnapshotChunk) and after.known_to_lead
+    grants_vote = isinstance(message, VoteRequest) and not message.pre_vote and not after.known_to_lead
+    return not (follows_leader or grants_vote)
 
 
 def _is_granted(state: RaftState, candidate: PeerId, request: VoteRequest, commands: list[Command]) -> bool:
     """Return whether the node granted `request`. Its answer is either sent at once, or is the newest
     of the messages that wait until the vote is durable.
     """
-    said = [(command.target, command.message) for command in commands if isinstance(command, SendMessage)]
+    sent = [(command.target, command.message) for command in commands if isinstance(command, SendMessage)]
     waiting = [(action.target, action.message) for _, action in state.pending_io if isinstance(action, SendWhenFlushed)]
-    for target, answer in [*said, *waiting[-1:]]:
+    for target, answer in [*sent, *waiting[-1:]]:
         if target == candidate and isinstance(answer, VoteResponse):
             return answer.granted and (answer.term, answer.pre_vote) == (request.term, request.pre_vote)
     return False

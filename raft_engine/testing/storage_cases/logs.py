@@ -32,7 +32,7 @@ from raft_engine.testing.storage_cases.given import (
 from raft_engine.types.entry import Entry
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import LogIndex, NodeId, Term
-from raft_engine.types.log_id import BEFORE_LOG
+from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.vote import NO_VOTE, Vote
 
 # --- logs: what is in a fresh one -----------------------------------------------------------------
@@ -475,9 +475,50 @@ def check_every_live_index_has_the_id_that_runs_say(log: LogStorage) -> None:
     log.sync()
     state = log.state()
     for each in read(log, 3, 9):
-        leader = [found for found in state.runs if found.first_index <= each.index][-1]
-        assert (leader.term, leader.node_id) == (each.term, each.node_id), each.index
+        runs_begun = [log_run for log_run in state.runs if log_run.first_index <= each.index]
+        run_of_entry = runs_begun[-1]
+        assert (run_of_entry.term, run_of_entry.node_id) == (each.term, each.node_id), each.index
     assert state.purged == log_id(1, 2)
+
+
+class _LogModel:
+    """What a log should hold. Each operation draws its arguments, and changes both the log and this model."""
+
+    def __init__(self, chance: random.Random) -> None:
+        self._chance = chance
+        self._term = 1
+        self.entries: list[Entry] = []
+        self.purged = BEFORE_LOG
+
+    @property
+    def last(self) -> LogId:
+        return self.entries[-1].log_id if self.entries else self.purged
+
+    def append(self, log: LogStorage) -> None:
+        if self._chance.random() < 0.1:
+            self._term += 1
+        first = self.last.index + 1
+        count = self._chance.randrange(1, 12)
+        added = [entry(self._term, index, bytes(self._chance.randrange(200))) for index in range(first, first + count)]
+        log.append(added)
+        self.entries += added
+
+    def truncate(self, log: LogStorage) -> None:
+        after = self._chance.randint(self.purged.index, self.last.index)
+        log.truncate(LogIndex(after))
+        self.entries = [each for each in self.entries if each.index <= after]
+        self._term += 1
+
+    def purge(self, log: LogStorage) -> None:
+        self.purged = self._chance.choice(self.entries).log_id
+        log.purge(self.purged)
+        self.entries = [each for each in self.entries if each.index > self.purged.index]
+
+    def reset(self, log: LogStorage) -> None:
+        self._term += 1
+        self.purged = log_id(self._term, self.last.index + self._chance.randrange(1, 50))
+        log.reset(self.purged)
+        self.entries = []
 
 
 @with_reopen
@@ -486,38 +527,23 @@ def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) 
     order is always the same.
     """
     chance = random.Random(20)  # noqa: S311 (the same operations every time)
-    model = list[Entry]()
-    purged = BEFORE_LOG
-    term = 1
+    model = _LogModel(chance)
     for step in range(300):
-        last = model[-1].log_id if model else purged
         choice = chance.random()
         if choice < 0.6:
-            if chance.random() < 0.1:
-                term += 1
-            added = [entry(term, last.index + 1 + i, bytes(chance.randrange(200))) for i in range(chance.randrange(1, 12))]
-            log.append(added)
-            model += added
+            model.append(log)
         elif choice < 0.75:
-            after = chance.randint(purged.index, last.index)
-            log.truncate(LogIndex(after))
-            model = [each for each in model if each.index <= after]
-            term += 1
-        elif choice < 0.88 and model:
-            purged = chance.choice(model).log_id
-            log.purge(purged)
-            model = [each for each in model if each.index > purged.index]
+            model.truncate(log)
+        elif choice < 0.88 and model.entries:
+            model.purge(log)
         elif choice < 0.9:
-            term += 1
-            purged = log_id(term, last.index + chance.randrange(1, 50))
-            log.reset(purged)
-            model = []
+            model.reset(log)
         log.sync()
         if chance.random() < 0.1:
             log = reopen()
         state = log.state()
-        assert (state.purged, state.last) == (purged, model[-1].log_id if model else purged), step
-        assert read(log, purged.index + 1, state.last.index) == model, step
+        assert (state.purged, state.last) == (model.purged, model.last), step
+        assert read(log, model.purged.index + 1, state.last.index) == model.entries, step
 
 
 @on_new_store
