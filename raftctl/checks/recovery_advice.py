@@ -4,6 +4,8 @@ quorum.
 A node that was only stopped still has its vote, and is simply started. A node without its data
 directory rejoins with a new incarnation, which only a quorum of the other voters can admit. Without
 that quorum the old directories are needed.
+
+A function named `to_…` returns the steps to a goal, and one named `for_…` returns the advice for a condition.
 Source: docs/rejoin.md.
 """
 
@@ -56,27 +58,36 @@ def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
     """
     if observed.is_new_incarnation(status):
         return False
-    target = observed.replication(status.node_id)
-    is_fenced = target is not None and target.state == Flow.REVERTED and status.recovering is None
-    return is_fenced or status.is_older_copy
+    replication = observed.replication(status.node_id)
+    leader_saw_loss = replication is not None and replication.state == Flow.REVERTED
+    may_be_wiped = status.recovering is not None
+    return status.is_older_copy or (leader_saw_loss and not may_be_wiped)
 
 
 def must_retire(observed: Observation, status: NodeStatus) -> bool:
     """Whether a node has data that must be set aside before it is admitted with a new incarnation: an
     older copy of its directory, or the directory of an earlier incarnation.
     """
-    target = observed.replication(status.node_id)
     if observed.leads(status.node_id) or status.directory_gone:
         return False
+    if status.is_older_copy:
+        return True
     if observed.is_new_incarnation(status):
-        return status.is_older_copy or (status.is_started and status.last_log is not None)
-    return status.is_older_copy or (target is not None and target.state == Flow.REVERTED and not target.revert_armed)
+        # An incarnation that the membership does not name is either blank or an earlier one. Only the latter has a log.
+        return status.is_started and status.last_log is not None
+    replication = observed.replication(status.node_id)
+    if replication is None or replication.state != Flow.REVERTED:
+        return False
+    # The leader has seen the node lose entries, which only `allow-next-revert` permits.
+    return not replication.revert_armed
 
 
 def has_lost_vote(observed: Observation, node: int) -> bool:
     """Whether a voter runs on an empty or outdated directory, and so can return only with a new incarnation."""
-    status = observed.status(node) if node in observed.membership.voters else None
-    return status is not None and (observed.is_new_incarnation(status) or must_retire(observed, status))
+    status = observed.status(node)
+    if status is None or node not in observed.membership.voters:
+        return False
+    return observed.is_new_incarnation(status) or must_retire(observed, status)
 
 
 def is_retired(observed: Observation, node: NodeReport) -> bool:
@@ -84,13 +95,15 @@ def is_retired(observed: Observation, node: NodeReport) -> bool:
 
     That is certain only if every member answers. Otherwise the endpoint may be another name of a silent member.
     """
-    is_silent = node.node_id is None and node.error is not None and node.error.code == "unreachable"
-    return is_silent and observed.knows_members and all(observed.status(member) for member in observed.membership.nodes)
+    is_unreachable = node.error is not None and node.error.code == "unreachable"
+    if node.node_id is not None or not is_unreachable:
+        return False
+    return observed.knows_members and all(observed.status(member) for member in observed.membership.nodes)
 
 
 def to_add(status: NodeStatus) -> Command:
     """Return the command that adds a node to the cluster."""
-    return Command("member add", _member(status))
+    return Command("member add", _member_argument(status))
 
 
 def to_add_again(status: NodeStatus) -> Advice:
@@ -104,7 +117,7 @@ def to_join(observed: Observation, status: NodeStatus) -> Advice:
     silent = [node for node in observed.membership.voters if observed.status(node) is None]
     if not silent or observed.is_in_pods:  # a StatefulSet cannot give up a pod in its middle
         return Advice(to_add(status))
-    replace = Command("replace-node", silent[0], with_=_member(status))
+    replace = Command("replace-node", silent[0], with_=_member_argument(status))
     return Advice(to_add(status), f"or, if the machine of node {silent[0]} is gone", replace)
 
 
@@ -115,9 +128,9 @@ def to_move(observed: Observation, status: NodeStatus) -> Advice:
     no leader will be elected, and every node must be given the addresses while it is stopped.
     """
     if observed.leader is not None or _has_quorum_in_place(observed):
-        return Advice(Command("member set-address", _member(status)))
+        return Advice(Command("member set-address", _member_argument(status)))
     moved = [other for other in observed.statuses if observed.moved_from(other.node_id) is not None]
-    command: Command = EngineCommand("set-address", *map(_member, moved), config="node.toml")
+    command: Command = EngineCommand("set-address", *map(_member_argument, moved), config="node.toml")
     if status.deployment == SHIPPED:  # only services have the same path on every machine
         command = Site(SHIPPED).fit(command)
     return Advice("stop every node, then run on each machine", command, "then start the nodes")
@@ -125,18 +138,19 @@ def to_move(observed: Observation, status: NodeStatus) -> Advice:
 
 def to_tell(observed: Observation, node: int, moved: NodeStatus) -> Advice:
     """Return how to tell a node about a change of addresses that the node has missed."""
-    command = EngineCommand("set-address", _member(moved), config="node.toml")
+    command = EngineCommand("set-address", _member_argument(moved), config="node.toml")
     return site_among(observed.statuses, node).while_stopped(f"node {node}", command)
 
 
 def _has_quorum_in_place(observed: Observation) -> bool:
     """Return whether enough voters are up at the addresses that their peers use."""
-    there = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]
-    return len(there) >= majority(len(observed.membership.voters))
+    voters = observed.membership.voters
+    in_place = [node for node in voters if observed.is_up(node) and observed.moved_from(node) is None]
+    return len(in_place) >= majority(len(voters))
 
 
-def _member(status: NodeStatus) -> str:
-    """Return `ID=RAFT,URL`."""
+def _member_argument(status: NodeStatus) -> str:
+    """Return a node as a command line names it: `ID=RAFT,URL`."""
     return f"{status.node_id}={status.advertised.raft or 'RAFT'},{status.advertised.management or 'URL'}"
 
 
@@ -153,7 +167,7 @@ def to_readmit(membership: Membership, node: int) -> Command:
     return Command("rejoin-node", node)
 
 
-def _or_readmit(observed: Observation, node: int, to_keep_data: Hint, to_empty: Hint) -> Advice:
+def _to_return_with_data_or_empty(observed: Observation, node: int, to_keep_data: Hint, to_empty: Hint) -> Advice:
     """Return both ways back for a node: with its data, and empty. Without a quorum of the others, say why it cannot be empty.
 
     Args:
@@ -169,12 +183,13 @@ def for_missing_directory(observed: Observation, node: int) -> Advice:
     """Return advice for a running node whose data directory was moved or removed."""
     if pod := observed.pod(node):
         restart = Advice("check its volume, and restart its pod", pod.to_restart)
-        return _or_readmit(observed, node, restart, f"if its volume is lost, give it an empty one ({pods.REBUILD})")
+        new_volume = f"if its volume is lost, give it an empty one ({pods.REBUILD})"
+        return _to_return_with_data_or_empty(observed, node, restart, new_volume)
     back = f"restore the data directory of node {node} and restart its process"
     emptied = Advice("if it is lost, restart the process with an empty directory")
     if observed.cluster == "dev":  # the name of every local cluster
         emptied = Advice(emptied, "in a local cluster", Command("dev stop", node), "then", Command("dev start", node))
-    return _or_readmit(observed, node, back, emptied)
+    return _to_return_with_data_or_empty(observed, node, back, emptied)
 
 
 def for_older_copy(observed: Observation, node: int) -> Advice:
@@ -202,7 +217,7 @@ def for_new_incarnation(observed: Observation, node: int) -> Advice:
             "only if that data is of no use, add .lost to the name of its directory "
             "(or take its volume out of fstab), and restart the node"
         )
-        return _or_readmit(observed, node, back, emptied)
+        return _to_return_with_data_or_empty(observed, node, back, emptied)
     if has_quorum_without(observed, node):
         return Advice(to_readmit(observed.membership, node).automatic())
     return Advice(_to_bring_data_back(observed, [node]), _NO_QUORUM)
@@ -223,9 +238,10 @@ def for_silent_node(observed: Observation, node: int) -> Advice:
         return Advice(f"node {node} is running and the leader reaches it, so {_CHECK_ENDPOINTS}", pods.IF_NEW if pod else "")
     if pod:
         emptied = f"only if its volume is lost, give it an empty one ({pods.REBUILD})"
-        return _or_readmit(observed, node, Advice(pods.IF_NEW, pod.to_start), emptied)
+        return _to_return_with_data_or_empty(observed, node, Advice(pods.IF_NEW, pod.to_start), emptied)
     start = "start or restart its process with its old data directory"
-    return _or_readmit(observed, node, start, "only if that directory is lost, start the node with an empty one")
+    start_empty = "only if that directory is lost, start the node with an empty one"
+    return _to_return_with_data_or_empty(observed, node, start, start_empty)
 
 
 def for_needed_voter(observed: Observation, node: int, *, is_local: bool) -> Advice:
@@ -247,19 +263,32 @@ def voters_up(observed: Observation) -> str:
 def no_leader(observed: Observation) -> tuple[str, Hint]:
     """Return what is known about the missing leader, and what to do. An election is suggested only if a quorum is up."""
     quorum = observed.quorum
-    if not quorum.voters and observed.has_other_cluster:
-        return "the expected cluster has no leader, and a node of a different cluster answers", see("doctor")
     if not quorum.voters:
-        why = "the cluster is not initialised" if observed.is_uninitialised else "no node that answers knows the members"
-        return f"there is no leader, and {why}", see("doctor")
+        return _no_leader_without_members(observed), see("doctor")
     if quorum.unknown:
         return "none of the polled nodes is the leader, and not all nodes were polled in time", "use a longer --timeout"
     if not quorum.reached:
-        up = voters_up(observed)
-        if doubt := observed.doubt_of_lost_quorum:
-            return f"{up}; {doubt}", Advice(to_restore_quorum(observed), see("doctor"))
-        restore = to_restore_quorum(observed).under("no election can succeed without a quorum")
-        return f"there is no leader: {up}", Advice(restore, see("doctor"))
+        return _no_leader_without_quorum(observed)
+    return _no_leader_despite_quorum(observed)
+
+
+def _no_leader_without_members(observed: Observation) -> str:
+    if observed.has_other_cluster:
+        return "the expected cluster has no leader, and a node of a different cluster answers"
+    if observed.is_uninitialised:
+        return "there is no leader, and the cluster is not initialised"
+    return "there is no leader, and no node that answers knows the members"
+
+
+def _no_leader_without_quorum(observed: Observation) -> tuple[str, Hint]:
+    tally = voters_up(observed)
+    if doubt := observed.doubt_of_lost_quorum:
+        return f"{tally}; {doubt}", Advice(to_restore_quorum(observed), see("doctor"))
+    restore = to_restore_quorum(observed).under("no election can succeed without a quorum")
+    return f"there is no leader: {tally}", Advice(restore, see("doctor"))
+
+
+def _no_leader_despite_quorum(observed: Observation) -> tuple[str, Hint]:
     if doubt := observed.doubt_of_lost_leader:
         return f"none of the reachable nodes is the leader; {doubt}", Advice(FOR_SILENT_LEADER, see("doctor"))
     if observed.is_etcd:
@@ -300,23 +329,24 @@ def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: li
         down: The voters that do not count as up. Each is silent, or answers with its data, or answers without it.
         silent: Those of `down` that do not answer.
     """
-    lost = [node for node in down if _is_lost(observed, node)]
-    with_data = [status for status in observed.statuses if status.node_id in down and status.node_id not in lost]
+    without_data = [node for node in down if _answers_without_data(observed, node)]
+    with_data = [status for status in observed.statuses if status.node_id in down and status.node_id not in without_data]
     advice = _to_bring_back(observed, silent, with_data)
     if observed.quorum.reached:
-        return Advice(advice, *(Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in lost))
-    if lost:
-        advice = _with_lost_data(observed, advice, lost)
-    # A recovery is not suggested while a voter that is silent to raftctl still answers the leader.
-    may_be_destroyed = bool(silent or lost) and not observed.quorum.heard
-    if not may_be_destroyed:
+        rejoins = [Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in without_data]
+        return Advice(advice, *rejoins)
+    if without_data:
+        advice = _with_lost_data(observed, advice, without_data)
+    if observed.quorum.heard:  # a voter that is silent to raftctl still answers the leader, so a recovery is premature
+        return advice
+    if not silent and not without_data:  # every voter that is down still has its data
         return advice
     return Advice(advice, pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER)
 
 
-def _with_lost_data(observed: Observation, easier: Advice, lost: list[int]) -> Advice:
+def _with_lost_data(observed: Observation, easier: Advice, without_data: list[int]) -> Advice:
     """Return the `easier` ways to a quorum, if there are any, and then the way that needs a lost data directory."""
-    restore = _to_bring_data_back(observed, lost)
+    restore = _to_bring_data_back(observed, without_data)
     if easier:
         restore = f"only if that gives no quorum, {restore}"
     return Advice(easier, restore, "once there is a quorum, the other nodes can rejoin with empty directories")
@@ -333,8 +363,8 @@ def _to_start(observed: Observation, silent: list[int]) -> Advice:
     if not silent:
         return Advice()
     if observed.is_in_pods:
-        looks = [pod.to_describe for node in silent if (pod := observed.pod(node))]
-        return Advice(Step(f"bring back {node_list(silent)}, and delete no volume"), *looks)
+        describe_commands = [pod.to_describe for node in silent if (pod := observed.pod(node))]
+        return Advice(Step(f"bring back {node_list(silent)}, and delete no volume"), *describe_commands)
     starts = [site_among(observed.statuses, node).service("start") for node in silent]
     return Advice(Step(_start_with_old_data(silent)), *starts)
 
@@ -346,10 +376,10 @@ def _start_with_old_data(nodes: list[int]) -> str:
 def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     """Return how a voter that answers and has its data directory can count towards the quorum again.
 
-    The advice is complete in itself, because `doctor` may show a finding about a run in place of the voter's own.
+    The advice does not refer to `doctor`'s finding about the voter, because a finding about a run may replace that one.
     """
     node = status.node_id
-    why = observed.absence(node)
+    absence = observed.absence(node)
     if status.fatal is not None:
         return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"
     if status.stopped:
@@ -357,12 +387,12 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
         runs = [one.run for one in observed.statuses if one.run is not None]
         is_in_run = any(run.running and node in run.nodes for run in runs)
         return f"{restart}, unless a run is still in progress" if is_in_run else restart
-    if why is Absence.UNREACHED:
+    if absence is Absence.UNREACHED:
         return f"check the link from the leader to node {node}"
-    return Advice(f"node {node} {why}, see", Command("status"))
+    return Advice(f"node {node} {absence}, see", Command("status"))
 
 
-def _is_lost(observed: Observation, node: int) -> bool:
+def _answers_without_data(observed: Observation, node: int) -> bool:
     """Return whether a node answers, but no longer has the data that it acknowledged."""
     status = observed.status(node)
     if status is None:

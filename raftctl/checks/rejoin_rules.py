@@ -1,5 +1,7 @@
-"""The rules before both procedures of `rejoin-node`: the identity of the node, and a
-quorum of the others.
+"""The rules of `rejoin-node`, which check the identity of the node, and that enough other voters are up.
+
+There are two procedures. A node that has its data directory is wiped and keeps its vote (`rejoin_rules`). A *blank*
+node has an empty directory, and so has lost its vote. It is admitted with a new incarnation (`blank_rules`).
 """
 
 from __future__ import annotations
@@ -8,7 +10,7 @@ import math
 from collections.abc import Collection
 from typing import Final
 
-from raftctl.advice import Advice, Command, see
+from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, warning
 from raftctl.checks.member_rules import (
     config_settled,
@@ -68,8 +70,10 @@ def rejoin_rules(
 
 def rules_to_start(observed: Observation, target: int, lock_holder: LockHolder | None) -> list[Finding]:
     """Return the rules for starting a node in order to rebuild it: those that can be checked while the node is down."""
-    rules = [one for one in rejoin_rules(observed, target, None) if one.rule not in {"identity", "space", "no-lock"}]
-    return [*rules, _SPACE_LATER, no_lock(observed, 0, lock_holder)]  # no node has the id 0, so only the lock is checked
+    needing_the_node = {"identity", "space", "no-lock"}
+    rules = [one for one in rejoin_rules(observed, target, None) if one.rule not in needing_the_node]
+    lock_only = no_lock(observed, 0, lock_holder)  # no node has the id 0, so only the lock is checked
+    return [*rules, _SPACE_LATER, lock_only]
 
 
 def comparable(observed: Observation, target: int) -> list[Finding]:
@@ -80,13 +84,13 @@ def comparable(observed: Observation, target: int) -> list[Finding]:
     status = observed.status(target)
     if status is None or observed.leader is None:
         return []
+    # The data comes from the leader. If the target leads, any other voter may take over first.
     sources = observed.up_without(target) if observed.leads(target) else [observed.leader.node_id]
-    others = [one.node_id for one in observed.statuses if one.node_id in sources and one.runs_other_program_than(status)]
-    if not others:
+    differing = [one.node_id for one in observed.statuses if one.node_id in sources and one.runs_other_program_than(status)]
+    if not differing:
         return []
-    measured = (
-        f"{node_list(others, 'runs', 'run')} a different version than node {target}, so the rebuilt data may stay unverified"
-    )
+    nodes_run = node_list(differing, "runs", "run")
+    measured = f"{nodes_run} a different version than node {target}, so the rebuilt data may stay unverified"
     return [warning("comparable", measured, "finish the upgrade first")]
 
 
@@ -99,8 +103,8 @@ def _identity(observed: Observation, target: int) -> Finding:
         return finding("identity", False, f"node {target} is not a member", _SAME_NODE, hint=to_add_again(status))
 
     incarnations = observed.membership.incarnations.get(target, ())
-    named = f"expected: {listed(incarnation[:8] for incarnation in incarnations)}" if incarnations else "none expected"
-    measured = f"{status.cluster}/{target}, incarnation {status.incarnation[:8]}, {named}"
+    expected = f"expected: {_abbreviated(incarnations)}" if incarnations else "none expected"
+    measured = f"{status.cluster}/{target}, incarnation {status.incarnation[:8]}, {expected}"
     if status.directory_gone:
         text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
         return finding("identity", False, text, _SAME_NODE, hint=for_missing_directory(observed, target))
@@ -117,6 +121,10 @@ def _identity(observed: Observation, target: int) -> Finding:
         measured = f"the disk of node {target} is stalled, and a rebuild fails while it hangs"
         return warning("identity", measured, "repair the disk first; the node then returns by itself")
     return finding("identity", True, measured, _SAME_NODE)
+
+
+def _abbreviated(incarnations: Collection[str]) -> str:
+    return listed(incarnation[:8] for incarnation in incarnations)
 
 
 def _identity_of_silent(observed: Observation, target: int) -> Finding:
@@ -138,9 +146,10 @@ def _not_leader(observed: Observation, target: int) -> Finding:
 
 
 def _holders_without_target(observed: Observation, target: int) -> Finding:
-    """Check that n - q + 1 voters other than the target are up to hold the barrier.
+    """Check that enough voters other than the target are up to hold the barrier.
 
-    n is the number of voters, and q is the size of a quorum. Every later quorum then includes a holder.
+    The barrier is an entry that is appended before the wipe, and so follows all that the target has acknowledged.
+    With n voters and a quorum of q, it needs n - q + 1 holders, because every later quorum then includes one.
     If the target is a learner, the leader requires a whole quorum, as for any entry.
     """
     rule = "holders-without-target"
@@ -182,27 +191,34 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     threshold = f"a quorum without node {target}"
     if not observed.membership.configs:
         return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
-    up = {*observed.up_without(target)}
-    is_spare = all(len(up & {*voters}) >= majority(len(voters)) for voters in observed.membership.configs)
-    count = len(observed.membership.voters)
-    # Stopping one voter of a healthy cluster can cost the quorum only with such voter counts. With any other count,
-    # the voters have changed since the plan, whose consent then no longer applies.
-    is_planned = planned and (count < 3 or count % 2 == 0)
-    holds = is_spare or is_planned or not _may_count(observed, target)
+    # A plan can foresee that writes stop only with a number of voters at which a healthy cluster may lose its quorum.
+    # With any other number, the voters have changed since the plan, whose consent then no longer applies.
+    voter_count = len(observed.membership.voters)
+    has_consent = planned and (voter_count < 3 or voter_count % 2 == 0)
+    holds = _is_spare(observed, target) or has_consent or not _may_count_for_quorum(observed, target)
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
     return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
 
 
-def _may_count(observed: Observation, node: int) -> bool:
+def _is_spare(observed: Observation, node: int) -> bool:
+    """Return whether a majority is up without this node. In a joint configuration, both voter sets need one."""
+    others_up = set(observed.up_without(node))
+    return all(len(others_up.intersection(voters)) >= majority(len(voters)) for voters in observed.membership.configs)
+
+
+def _may_count_for_quorum(observed: Observation, node: int) -> bool:
     """Return whether a quorum may depend on this node. If raftctl cannot reach the node, the other nodes' reports decide."""
     if node not in observed.membership.voters:
         return False
-    if observed.status(node) is not None:
-        absence = observed.absence(node)
-        return absence is None or (absence in {Absence.RECOVERING, Absence.STALLED} and observed.leader is not None)
-    replication = observed.replication(node)
-    is_followed = any(status.leader == node for status in observed.statuses)
-    return is_followed or (replication is not None and replication.state == Flow.REPLICATE)
+    if observed.status(node) is None:
+        replication = observed.replication(node)
+        receives_entries = replication is not None and replication.state == Flow.REPLICATE
+        is_followed = any(status.leader == node for status in observed.statuses)
+        return receives_entries or is_followed
+    absence = observed.absence(node)
+    if absence in {Absence.RECOVERING, Absence.STALLED}:
+        return observed.leader is not None  # such a node may still acknowledge a leader's entries
+    return absence is None
 
 
 def voters_have_quorum(observed: Observation, voters: Collection[int]) -> Finding:
@@ -249,42 +265,52 @@ def _blank_target(observed: Observation, target: int, *, starts: bool, retires: 
     if status is None:
         return _silent_blank_target(observed, target, starts=starts)
 
-    incarnations = observed.membership.incarnations.get(target, ())
-    expected = listed(incarnation[:8] for incarnation in incarnations)
+    expected = _abbreviated(observed.membership.incarnations.get(target, ()))
     measured = f"incarnation {status.incarnation[:8]}, {status.bootstrap_state}; expected: {expected}"
-    will_be_empty = observed.is_new_incarnation(status)
-    if must_retire(observed, status):
-        if observed.is_new_incarnation(status) and observed.has_caught_up(target, math.inf):
-            text = f"{measured}; the leader replicates to another process as node {target}"
-            stop = "stop the process that has the old data directory"
-            return finding("blank-target", False, text, _BLANK_VOTER, hint=stop)
-        older_copy = f"{measured}; the directory is an older copy"
-        if not has_quorum_without(observed, target):
-            return finding("blank-target", False, older_copy, _BLANK_VOTER, hint=for_older_copy(observed, target))
-        measured = f"{older_copy}, and is moved aside first" if retires else older_copy
-        will_be_empty = retires
+    is_new_incarnation = observed.is_new_incarnation(status)
+    if not must_retire(observed, status):
+        return _admissible(observed, status, measured, will_be_empty=is_new_incarnation, is_asked=is_asked)
 
+    # The leader cannot be replicating to an incarnation that is not a member, so a second process has the target's id.
+    if is_new_incarnation and observed.has_caught_up(target, lag_max=math.inf):
+        measured += f"; the leader replicates to another process as node {target}"
+        return _not_blank(measured, "stop the process that has the old data directory")
+    measured += "; the directory is an older copy"
+    if not has_quorum_without(observed, target):
+        return _not_blank(measured, for_older_copy(observed, target))
+    if retires:
+        measured += ", and is moved aside first"
+    return _admissible(observed, status, measured, will_be_empty=retires, is_asked=is_asked)
+
+
+def _admissible(observed: Observation, status: NodeStatus, measured: str, *, will_be_empty: bool, is_asked: bool) -> Finding:
+    """Check that a node is a voter of this cluster that will be empty when it is admitted, and has no data elsewhere."""
+    target = status.node_id
     if target not in observed.membership.voters:
         allow = Advice("a learner has no vote to lose", Command("trigger allow-next-revert", to=target))
-        return finding("blank-target", False, measured, _BLANK_VOTER, hint=allow if will_be_empty else "")
+        return _not_blank(measured, allow if will_be_empty else "")
     if not will_be_empty:
-        return finding("blank-target", False, measured, _BLANK_VOTER, hint=_advice_for_known_incarnation(observed, status))
+        return _not_blank(measured, _advice_for_known_incarnation(observed, status))
     if status.cluster != observed.cluster:
-        return finding("blank-target", False, measured, _BLANK_VOTER)
+        return _not_blank(measured)
     if (alarm := status.data_elsewhere) is not None:
         hint = for_new_incarnation(observed, target)
-        found = finding("blank-target", False, alarm.detail, "no sign of the node's data elsewhere", hint=hint)
-        return found.as_warning() if is_asked else found
+        refusal = finding("blank-target", False, alarm.detail, "no sign of the node's data elsewhere", hint=hint)
+        return refusal.as_warning() if is_asked else refusal
     return finding("blank-target", True, measured, _BLANK_VOTER)
+
+
+def _not_blank(measured: str, hint: Hint = "") -> Finding:
+    return finding("blank-target", False, measured, _BLANK_VOTER, hint=hint)
 
 
 def _silent_blank_target(observed: Observation, target: int, *, starts: bool) -> Finding:
     report = observed.report(target)
     if report is not None and report.is_misplaced and report.error is not None:
-        return finding("blank-target", False, f"node {target} {report.silence}", _BLANK_VOTER, hint=report.error.hint)
+        return _not_blank(f"node {target} {report.silence}", report.error.hint)
     measured = f"node {target} does not answer"
     if not starts:
-        return finding("blank-target", False, measured, _BLANK_VOTER, hint=for_silent_node(observed, target))
+        return _not_blank(measured, for_silent_node(observed, target))
     return finding("blank-target", target in observed.membership.voters, f"{measured}; it is started first", _BLANK_VOTER)
 
 

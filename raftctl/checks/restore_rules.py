@@ -29,42 +29,39 @@ def member_rules(
         cluster_id: The id of the cluster that starts from the backup. Nodes of that cluster may have data.
         file: The backup.
     """
-    wrong = [
+    cluster_names = sorted({printable(status.cluster) for status in statuses.values()})
+    with_other_data = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
+    has_new_cluster_begun = any(status.cluster_id == cluster_id for status in statuses.values())
+    if has_new_cluster_begun:
+        join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
+        emptying = Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in with_other_data))
+    else:
+        first_member = next(iter(members), None)
+        emptying = _to_restore_over_data(site_among([*statuses.values()], first_member), cluster_names, file)
+    return [_right_nodes(members, statuses), _all_empty(with_other_data, emptying), _same_cluster(cluster_names)]
+
+
+def _right_nodes(members: Mapping[int, Address], statuses: Mapping[int, NodeStatus]) -> Finding:
+    mismatches = [
         f"{members[node].management} is node {status.node_id}, not node {node}"
         for node, status in statuses.items()
         if status.node_id != node
     ]
-    full = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
-    names = sorted({printable(status.cluster) for status in statuses.values()})
-    if any(status.cluster_id == cluster_id for status in statuses.values()):
-        join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
-        emptying = Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in full))
-    else:
-        first = site_among([*statuses.values()], next(iter(members), None))
-        emptying = _to_restore_over_data(first, names, file)
-    return [
-        finding(
-            "right-nodes",
-            not wrong,
-            "; ".join(wrong) or "every node has the id that --member gives it",
-            "the id of each --member is the node_id of its node",
-            hint="correct --member",
-        ),
-        finding(
-            "all-empty",
-            not full,
-            node_list(full, "has data", "have data") if full else "no node has other data",
-            "every node is empty",
-            hint=Advice(emptying, "new-cluster keeps a copy of the old data"),
-        ),
-        finding(
-            "same-cluster",
-            len(names) == 1,
-            f"the nodes are set up for {listed(names)}",
-            "all nodes have the same cluster name",
-            hint="set the same cluster name in every node.toml",
-        ),
-    ]
+    measured = "; ".join(mismatches) or "every node has the id that --member gives it"
+    required = "the id of each --member is the node_id of its node"
+    return finding("right-nodes", not mismatches, measured, required, hint="correct --member")
+
+
+def _all_empty(with_other_data: Sequence[int], emptying: Advice) -> Finding:
+    measured = node_list(with_other_data, "has data", "have data") if with_other_data else "no node has other data"
+    hint = Advice(emptying, "new-cluster keeps a copy of the old data")
+    return finding("all-empty", not with_other_data, measured, "every node is empty", hint=hint)
+
+
+def _same_cluster(cluster_names: Sequence[str]) -> Finding:
+    measured = f"the nodes are set up for {listed(cluster_names)}"
+    hint = "set the same cluster name in every node.toml"
+    return finding("same-cluster", len(cluster_names) == 1, measured, "all nodes have the same cluster name", hint=hint)
 
 
 def _to_restore_over_data(first: Site, cluster_names: Sequence[str], file: Path) -> Advice:
@@ -81,16 +78,16 @@ def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: 
 
     The first node needs space for the backup file as well as for the restored data.
     """
-    short = []
+    shortages = []
     for node, status in sorted(statuses.items()):
         is_empty = not status.cluster_id
         needed = 2 * size_bytes if node == first else size_bytes
         if is_empty and status.free_bytes is not None and status.free_bytes < needed:
-            short.append(f"node {node} has {human_bytes(status.free_bytes)} free")
-    measured = "; ".join(short) or "every node has enough free space"
+            shortages.append(f"node {node} has {human_bytes(status.free_bytes)} free")
+    measured = "; ".join(shortages) or "every node has enough free space"
     required = f"{human_bytes(size_bytes)} free on each empty node, and twice that on node {first}"
     hint = "free space on that disk, then repeat this command"
-    return finding("space", not short, measured, required, hint=hint, overridable=True)
+    return finding("space", not shortages, measured, required, hint=hint, overridable=True)
 
 
 def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str, context: str | None) -> Finding:
@@ -103,17 +100,13 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
     """
     rule = "no-living-cluster"
     required = "no running cluster has a member at these addresses"
-    others = {url: one for url, one in signs.statuses.items() if one.cluster_id != cluster_id and not one.is_superseded}
-    leaders_first = sorted(others.items(), key=lambda item: not item[1].leads)
+    living = {url: one for url, one in signs.statuses.items() if one.cluster_id != cluster_id and not one.is_superseded}
+    leaders_first = sorted(living.items(), key=lambda item: not item[1].leads)
     for url, status in leaders_first:
         for node, address in sorted(status.membership.nodes.items()):
             if not any(shares_address(address, member) for member in members.values()):
                 continue
-            readmit = to_readmit(status.membership, node).with_options(c=context, e=url)
-            hint = Advice("the running cluster has the newest data", "to let the empty node rejoin that cluster", readmit)
-            if status.leader is None:
-                start = "that cluster has the newest data, so start its other nodes"
-                hint = Advice(start, "if they are destroyed", Command("recover plan", REPORT))
+            hint = _to_keep_living_cluster(status, url, node, context)
             measured = f"cluster {status.cluster_id[:8]} still runs on node {status.node_id}, and has member {node} at {address.raft}"
             return finding(rule, False, printable(measured), required, hint=hint)
     if signs.unidentified:
@@ -121,9 +114,18 @@ def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluste
     return finding(rule, True, "no running cluster was found", required, overridable=True)
 
 
+def _to_keep_living_cluster(status: NodeStatus, url: str, empty_node: int, context: str | None) -> Advice:
+    """Return what to do instead of a restore, if the node at `url` reports a cluster that has `empty_node` as a member."""
+    if status.leader is None:
+        start = "that cluster has the newest data, so start its other nodes"
+        return Advice(start, "if they are destroyed", Command("recover plan", REPORT))
+    readmit = to_readmit(status.membership, empty_node).with_options(c=context, e=url)
+    return Advice("the running cluster has the newest data", "to let the empty node rejoin that cluster", readmit)
+
+
 def shares_address(one: Address, other: Address) -> bool:
     """Return whether two nodes have the same raft address, or the same management address."""
-    place = host_and_port(one.management)
-    same_management = place is not None and place == host_and_port(other.management)
+    management = host_and_port(one.management)
+    same_management = management is not None and management == host_and_port(other.management)
     same_raft = bool(one.raft) and one.raft == other.raft
     return same_raft or same_management

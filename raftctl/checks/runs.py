@@ -19,12 +19,14 @@ from raftctl.cluster.observation import Absence, Observation
 from raftctl.command_table import COMMANDS
 from raftctl.text import human_seconds, node_list, printable
 
-_OF_ITS_NODES: Final = frozenset(
+_NODE_RULES_THAT_STEPS_BREAK: Final = frozenset(
     {"answers", "engine", "life", "links", "recovering", "lag", "needs-snapshot", "applying", "armed", "timers"}
     | {"strangers", "members"}
 )
 """Rules of `doctor` that the steps of a run break for a while on the nodes that the run works on."""
-_OF_THE_CLUSTER: Final = frozenset({"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"})
+_CLUSTER_RULES_THAT_STEPS_BREAK: Final = frozenset(
+    {"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"}
+)
 """Rules of `doctor` about the whole cluster that the steps of a run break for a while."""
 _FINISHED_ALONE: Final = frozenset({"rejoin-node", "rolling-restart", "drain"})
 """The commands whose interrupted runs `doctor --fix` may finish without a person."""
@@ -49,7 +51,9 @@ def command_of(recorded: str) -> Command | str:
     except ValueError:
         return text
     name_length = _name_length(words)
-    if program != "raftctl" or name_length is None or words[-1] == "--set":
+    if program != "raftctl" or name_length is None:
+        return text
+    if words[-1] == "--set":  # the line ends with "with the same --set"
         return text
     arguments, options = _arguments_and_options(words[name_length:])
     return Command(" ".join(words[:name_length]), *arguments, **options).taking_over()
@@ -66,16 +70,16 @@ def _name_length(words: Sequence[str]) -> int | None:
 def _arguments_and_options(words: Sequence[str]) -> tuple[list[object], dict[str, object]]:
     """Split the words after a command's name. An option takes the next word, and is a flag if it has no value."""
     arguments: list[object] = []
-    values: dict[str, list[str]] = {}
-    for before, word in itertools.pairwise(["", *words]):
+    values_by_option: dict[str, list[str]] = {}
+    for previous, word in itertools.pairwise(["", *words]):
         if word.startswith("--"):
-            values.setdefault(word[2:], [])
-        elif before.startswith("--"):
-            values[before[2:]].append(word)
+            values_by_option.setdefault(word.removeprefix("--"), [])
+        elif previous.startswith("--"):
+            values_by_option[previous.removeprefix("--")].append(word)
         else:
-            is_number = word.isascii() and word.isdecimal() and len(word) < 20
+            is_number = word.isascii() and word.isdecimal() and len(word) < 20  # 19 digits always fit into 64 bits
             arguments.append(int(word) if is_number else word)
-    return arguments, {name: _option_value(given) for name, given in values.items()}
+    return arguments, {name: _option_value(values) for name, values in values_by_option.items()}
 
 
 def _option_value(given: list[str]) -> object:
@@ -90,8 +94,9 @@ def finishes_alone(command: Command) -> bool:
     Such a command changes no members, restores nothing, runs no runbook file, and asks no person.
     """
     given = {name for name, value in command.options.items() if value}
-    is_plain = given <= {"blank", "only", "driver"}
-    return command.path in _FINISHED_ALONE and is_plain and command.options.get("driver") not in ("manual", "kubeadm")
+    has_only_plain_options = given <= {"blank", "only", "driver"}
+    needs_person = command.options.get("driver") in ("manual", "kubeadm")
+    return command.path in _FINISHED_ALONE and has_only_plain_options and not needs_person
 
 
 def run_line(run: RunSummary, observed: Observation) -> str:
@@ -111,7 +116,8 @@ def is_planned(run: RunSummary | None, status: NodeStatus, alarm: Alarm) -> bool
     """Return whether an alarm is the expected effect of a step in progress."""
     if run is None or not run.running:
         return False
-    return alarm.code in STEP_ALARMS and (alarm.node or status.node_id) in run.nodes
+    affected_node = alarm.node or status.node_id
+    return alarm.code in STEP_ALARMS and affected_node in run.nodes
 
 
 def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
@@ -152,20 +158,29 @@ def _interrupted(facts: DoctorInput, run: RunSummary, caused_by_run: Sequence[Di
     is_harmful = any(one.severity is Severity.BAD for one in caused_by_run)
     unanswered = [one.node for one in caused_by_run if one.rule == "answers"]
     silent = [node for node in unanswered if node is not None and node in run.nodes]
-
-    from_journal = facts.unfinished_runs.get(run.id)
-    fix = from_journal or Advice(_to_take_over(run))
-    if _needs_quorum_first(facts, run):
-        fix = fix.under("once there is a quorum")
-    elif silent:
-        fix = Advice(fix, _to_start_first(facts.now, silent))
-    elif not (from_journal or is_harmful or facts.now.is_etcd):
-        fix = Advice(fix, "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode()))
-
+    fix = _to_finish(facts, run, silent, is_harmful=is_harmful)
     evidence = run_line(run, facts.now)
-    if run.running:
+    if run.running:  # the cluster still reports the run as in progress, but this machine's journal knows better
         evidence += "; the process that ran it has exited"
     return Diagnosis(Severity.BAD if is_harmful else Severity.WARN, evidence, fix, rule=_RULE)
+
+
+def _to_finish(facts: DoctorInput, run: RunSummary, silent: Sequence[int], *, is_harmful: bool) -> Advice:
+    """Return how to finish an interrupted run: from its journal if this machine has it, and otherwise by taking it over.
+
+    Args:
+        silent: The nodes of the run that do not answer.
+        is_harmful: The run has left a serious fault behind, so abandoning it is not suggested.
+    """
+    from_journal = facts.unfinished_runs.get(run.id)
+    finish = from_journal or Advice(_to_take_over(run))
+    if _needs_quorum_first(facts, run):
+        return finish.under("once there is a quorum")
+    if silent:
+        return Advice(finish, _to_start_first(facts.now, silent))
+    if from_journal or is_harmful or facts.now.is_etcd:
+        return finish
+    return Advice(finish, "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode()))
 
 
 def _only_its_nodes_are_absent(observed: Observation, run: RunSummary) -> bool:
@@ -190,35 +205,41 @@ def _in_progress(run: RunSummary, line: str, left_s: float | None) -> Diagnosis:
     """Return the finding about a run whose lock lasts another `left_s`."""
     if left_s is not None and left_s > _LOCK_S_MAX:
         evidence = f"{line}; its lock was written with a wrong clock, and expires only in {human_seconds(left_s)}"
-        command = command_of(run.command)
-        if isinstance(command, Command):
-            forced: Hint = command.with_options(override="no-lock")
-        else:
-            forced = f"{command} --override no-lock"
-        fix = Advice("wait for the run", "only if its process is gone", forced)
+        fix = Advice("wait for the run", "only if its process is gone", _to_override_lock(run))
         return Diagnosis(Severity.WARN, evidence, fix, rule=_RULE)
     when = "when its lock expires" if left_s is None else f"within about {TTL_S / 60:g} minutes"
     evidence = f"{line}; there is nothing to do (if the run was killed, doctor reports that {when})"
     return Diagnosis(Severity.INFO, evidence, rule=_RULE)
 
 
-def _is_caused_by_step(facts: DoctorInput, run: RunSummary, one: Diagnosis) -> bool:
-    """Return whether a step of the run explains a finding.
+def _to_override_lock(run: RunSummary) -> Hint:
+    command = command_of(run.command)
+    if isinstance(command, Command):
+        return command.with_options(override="no-lock")
+    return f"{command} --override no-lock"
 
-    A finding about the whole cluster is explained if no node outside the run is absent. A finding about a node is
-    explained if the run works on that node, its engine has not failed, and steps are known to cause such findings.
-    """
-    if _is_interrupted(facts, run) and one.rule in {"links", "life"}:
+
+def _is_caused_by_step(facts: DoctorInput, run: RunSummary, diagnosis: Diagnosis) -> bool:
+    """Return whether a step of the run explains a finding."""
+    if _is_interrupted(facts, run) and diagnosis.rule in {"links", "life"}:
         return False  # no step leaves such a problem behind, and the run may be stuck until the problem is fixed
-    if one.rule in _OF_THE_CLUSTER:
+    if diagnosis.rule in _CLUSTER_RULES_THAT_STEPS_BREAK:
         return _only_its_nodes_are_absent(facts.now, run)
-    not_started = [node.node_id for node in facts.now.nodes if node.error and node.error.code == "not_started"]
-    if one.node in not_started:
+    return _explains_node_finding(facts.now, run, diagnosis)
+
+
+def _explains_node_finding(observed: Observation, run: RunSummary, diagnosis: Diagnosis) -> bool:
+    """Return whether the run works on the node of a finding, and steps are known to cause such findings."""
+    not_started = [node.node_id for node in observed.nodes if node.error and node.error.code == "not_started"]
+    if diagnosis.node in not_started:
         # An etcd member that the run has just added has no name yet, so its number is not among `run.nodes`.
         # Its silence is expected until it is started.
-        return one.rule == "answers"
-    status = facts.now.status(one.node or 0)
-    has_failed = status is not None and status.fatal is not None
-    if one.node not in run.nodes or has_failed:
+        return diagnosis.rule == "answers"
+    if diagnosis.node not in run.nodes:
         return False
-    return one.rule in _OF_ITS_NODES or (one.rule == "alarms" and one.about in STEP_ALARMS)
+    status = observed.status(diagnosis.node or 0)
+    if status is not None and status.fatal is not None:
+        return False  # a step stops an engine, but does not make it fail
+    if diagnosis.rule == "alarms":
+        return diagnosis.about in STEP_ALARMS
+    return diagnosis.rule in _NODE_RULES_THAT_STEPS_BREAK

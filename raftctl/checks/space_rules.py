@@ -77,13 +77,15 @@ def _shortage_of_leader(observed: Observation, leader: NodeStatus, target: int, 
     if leader.node_id == target or free is None or free >= needed:
         return None
     hint = _to_free(leader.node_id, needed - free)
-    others = [one for one in observed.statuses if one.node_id in observed.up_without(target)]
-    if roomy := [one.node_id for one in others if one.free_bytes is not None and one.free_bytes >= needed]:
-        hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=roomy[0]))
+    voters_up = [one for one in observed.statuses if one.node_id in observed.up_without(target)]
+    with_space = [one.node_id for one in voters_up if one.free_bytes is not None and one.free_bytes >= needed]
+    if with_space:
+        hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=with_space[0]))
     return _space(False, f"{human_bytes(free)} free on node {leader.node_id}, which sends the data", needed, hint)
 
 
 def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, discards: bool) -> Finding:
+    """Check that the target has `needed` bytes free. Its old database takes `old_bytes`, which count only with `discards`."""
     if target is None or target.free_bytes is None:
         return _space(False, "free space is unknown", needed)
     free = target.free_bytes

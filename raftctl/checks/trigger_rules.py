@@ -12,7 +12,7 @@ from raftctl.checks.findings import Finding, Verdict, finding, warning
 from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import TO_GROW, for_new_incarnation, no_leader, to_add_again, voters_up
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.cluster.models import NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.quorum import count
 from raftctl.cluster.states import Flow
@@ -60,7 +60,8 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     def order(node: int) -> tuple[object, ...]:
         status = observed.status(node)
         is_ready = observed.replication(node) is None or not observed.why_behind(node, LAG_MAX)
-        return rank(node, is_ready, status.fitness if status is not None else 0, observed.lag(node) or 0)
+        fitness = status.fitness if status is not None else 0
+        return rank(node, is_ready, fitness, lag=observed.lag(node) or 0)
 
     return min(voters, key=order)
 
@@ -87,15 +88,19 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     findings = [has_leader(observed), _target_voter(observed, to)]
     if observed.leader is None or observed.leads(to) or to not in observed.membership.voters:
         return findings
-    reached = _target_reachable(observed, to)
-    findings.append(reached)
+    reachable = _target_reachable(observed, to)
+    findings.append(reachable)
     replication = observed.replication(to)
-    if replication is not None and reached.verdict is Verdict.OK:
-        behind = observed.why_behind(to, LAG_MAX)
-        measured = behind or f"node {to} is {replication.condition}"
-        required = f"at most {LAG_MAX} entries behind, and receiving entries"
-        findings.append(finding("target-caught-up", not behind, measured, required, hint=_WAIT if behind else ""))
+    if replication is not None and reachable.verdict is Verdict.OK:
+        findings.append(_target_caught_up(observed, to, replication))
     return findings + _damage_warning(observed, to)
+
+
+def _target_caught_up(observed: Observation, to: int, replication: Replication) -> Finding:
+    required = f"at most {LAG_MAX} entries behind, and receiving entries"
+    if why_behind := observed.why_behind(to, LAG_MAX):
+        return finding("target-caught-up", False, why_behind, required, hint=_WAIT)
+    return finding("target-caught-up", True, f"node {to} is {replication.condition}", required)
 
 
 def _target_voter(observed: Observation, node: int) -> Finding:
@@ -124,15 +129,16 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
     The rule can be overridden only if raftctl cannot reach the node and the leader does not report it as
     unreachable.
     """
-    replication = observed.replication(to)
-    cut_off = replication is not None and replication.state == Flow.UNREACHABLE
-    why_not = _why_not_up(observed, to)
-    up = observed.up_without(to)
+    why_not_up = _why_not_up(observed, to)
+    measured = why_not_up or f"node {to} answers"
     required = f"node {to} answers, its engine is running, and the leader reaches it"
-    hint = Advice(_WAIT if why_catching_up(observed, to) else "", see("doctor"), f"voters that are up: {listed(up)}")
-    may_be_up = observed.status(to) is None and not cut_off
-    measured = why_not or f"node {to} answers"
-    return finding("target-reachable", why_not is None, measured, required, hint=hint, overridable=may_be_up)
+    wait = _WAIT if why_catching_up(observed, to) else ""
+    hint = Advice(wait, see("doctor"), f"voters that are up: {listed(observed.up_without(to))}")
+
+    replication = observed.replication(to)
+    is_cut_off_from_leader = replication is not None and replication.state == Flow.UNREACHABLE
+    may_be_up = observed.status(to) is None and not is_cut_off_from_leader
+    return finding("target-reachable", why_not_up is None, measured, required, hint=hint, overridable=may_be_up)
 
 
 def _why_not_up(observed: Observation, node_id: int) -> str | None:
@@ -150,10 +156,11 @@ def _why_not_up(observed: Observation, node_id: int) -> str | None:
     absence = observed.absence(node_id)
     if absence is Absence.UNREACHED:
         address = observed.membership.nodes.get(node_id)
-        return f"the leader cannot reach node {node_id}" + (f" at {address.raft}" if address is not None else "")
-    target = observed.replication(node_id)
-    if absence is Absence.STALLED and target is not None and target.state == Flow.SNAPSHOT:
-        return f"node {node_id} is {target.condition}"
+        at_address = f" at {address.raft}" if address is not None else ""
+        return f"the leader cannot reach node {node_id}{at_address}"
+    replication = observed.replication(node_id)
+    if absence is Absence.STALLED and replication is not None and replication.state == Flow.SNAPSHOT:
+        return f"node {node_id} is {replication.condition}"
     return f"node {node_id} {absence}" if absence is not None else None
 
 
@@ -176,7 +183,8 @@ def _not_recovering(status: NodeStatus) -> Finding:
 def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
     """Return the rules of a forced election.
 
-    They keep the election from deposing a working leader for a node that is known to be unable to win.
+    A campaign that is known to fail must not depose a working leader. A node that is only catching up is not
+    refused, because the command waits for it.
     """
     node = status.node_id
     waits = bool(why_catching_up(observed, node))
@@ -204,14 +212,14 @@ def lacks_committed_entries(observed: Observation, node: int) -> bool:
 
 def why_catching_up(observed: Observation, node: int) -> str:
     """Return a sentence if a node cannot take over from the leader yet, but needs only time. Otherwise return ""."""
-    target = observed.replication(node)
+    replication = observed.replication(node)
     absence = observed.absence(node)
-    if target is None or observed.has_stalled_leader or not observed.runs(node):
+    if replication is None or observed.has_stalled_leader or not observed.runs(node):
         return ""
-    if absence is Absence.FENCED or target.state == Flow.UNREACHABLE:
+    if absence is Absence.FENCED or replication.state == Flow.UNREACHABLE:
         return ""
-    if target.state == Flow.SNAPSHOT:
-        return f"node {node} is {target.condition}"
+    if replication.state == Flow.SNAPSHOT:
+        return f"node {node} is {replication.condition}"
     if behind := observed.why_behind(node, LAG_MAX):
         return behind
     return f"node {node} {absence}" if absence else ""
@@ -243,7 +251,7 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
     """
     node = status.node_id
     leader = observed.leader
-    if status.stopped or status.fatal is not None:
+    if not _engine_runs(status):
         measured = f"the engine of node {node} is not running"
         return [finding("target-runs", False, measured, "a running engine", hint=see("doctor"))]
     if not status.is_started:
@@ -251,7 +259,8 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
     if not pre_vote or leader is None or leader.node_id == node:
         return []
     followers = {one.node_id for one in observed.statuses if one.leader == leader.node_id}
-    if len(followers & {*observed.membership.voters}) < observed.quorum.needed:
+    following_voters = followers.intersection(observed.membership.voters)
+    if len(following_voters) < observed.quorum.needed:
         return []
     measured = f"a quorum follows node {leader.node_id}, and would refuse the pre-vote"
     return [finding("can-win", False, measured, "no working leader", hint=how_to_elect(observed, node))]
@@ -289,7 +298,8 @@ def why_unfit(observed: Observation, report: NodeReport) -> str:
     if status is None:
         if report.is_misplaced:
             return report.silence
-        return f"{'was not polled' if report.is_unknown else 'does not answer'} ({report.why_no_status})"
+        silence = "was not polled" if report.is_unknown else "does not answer"
+        return f"{silence} ({report.why_no_status})"
     if status.fatal is not None:
         return f"has a stopped engine ({status.failure})"
     if status.stopped:
@@ -302,9 +312,9 @@ def why_unfit(observed: Observation, report: NodeReport) -> str:
 
 
 def _no_data(observed: Observation, status: NodeStatus) -> str:
-    target = observed.replication(status.node_id)
-    if target is not None and target.state == Flow.SNAPSHOT:
-        return f"is {target.condition}"
+    replication = observed.replication(status.node_id)
+    if replication is not None and replication.state == Flow.SNAPSHOT:
+        return f"is {replication.condition}"
     if status.last_log is None:
         return "is empty"
     return "has applied no entry yet" if status.leader is not None else "has applied no entry, because it has no leader"
@@ -319,42 +329,68 @@ def without_data(observed: Observation, status: NodeStatus) -> tuple[str, Advice
     elif why_catching_up(observed, node):
         hint = _WAIT
     elif observed.leader is None:
-        hint = Advice(no_leader(observed)[1])
+        _why, to_get_leader = no_leader(observed)
+        hint = Advice(to_get_leader)
     return f"node {node} {_no_data(observed, status)}", hint
 
 
 def purge_rules(
     observed: Observation, status: NodeStatus, upto: int, *, strict: bool, everywhere: bool = False
 ) -> list[Finding]:
-    """Return the rules that check whether a snapshot covers the entries to delete."""
+    """Return the rules that check whether a snapshot covers the entries to delete.
+
+    Args:
+        strict: The snapshot must reach `upto`. Otherwise any snapshot will do, and the purge stops at its end.
+        everywhere: The command is for all nodes, so the snapshot that is advised is for all nodes too.
+    """
     node = status.node_id
-    end = index_of(status.snapshot)
+    snapshot_end = index_of(status.snapshot)
     purged = index_of(status.purged)
-    applied = index_of(status.applied)
     if upto <= purged:
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
-    runs = not status.stopped and status.fatal is None
-    if runs and not end and not applied:
+    if _engine_runs(status) and not snapshot_end and not index_of(status.applied):
         measured, hint = without_data(observed, status)
         return [finding("snapshot-covers", False, measured, "a snapshot", hint=hint)]
 
-    measured = f"the snapshot of node {node} ends at {end}" if end else f"node {node} has no snapshot"
-    if runs:
-        take = Command("trigger snapshot", all=everywhere, node=None if everywhere else node)
-        hint = Advice("add --snapshot, or first run", take)
-    else:
-        hint = Advice("the node's engine is not running", see("doctor"))
-    if not strict:
-        return [finding("snapshot-covers", end > 0, measured, "a snapshot", hint=hint)]
+    measured = f"the snapshot of node {node} ends at {snapshot_end}" if snapshot_end else f"node {node} has no snapshot"
+    if strict:
+        hint = _to_purge_strictly(status, upto, everywhere=everywhere)
+        return [finding("snapshot-covers", upto <= snapshot_end, measured, f"a snapshot up to {upto} (--strict)", hint=hint)]
+    hint = _to_take_snapshot(status, everywhere=everywhere)
+    return [finding("snapshot-covers", snapshot_end > 0, measured, "a snapshot", hint=hint)]
+
+
+def _engine_runs(status: NodeStatus) -> bool:
+    return not status.stopped and status.fatal is None
+
+
+def _to_take_snapshot(status: NodeStatus, *, everywhere: bool) -> Advice:
+    if not _engine_runs(status):
+        return Advice("the node's engine is not running", see("doctor"))
+    take = Command("trigger snapshot", all=everywhere, node=None if everywhere else status.node_id)
+    return Advice("add --snapshot, or first run", take)
+
+
+def _to_purge_strictly(status: NodeStatus, upto: int, *, everywhere: bool) -> Advice:
+    """Return what to do if --strict is given and the snapshot ends before `upto`."""
+    applied = index_of(status.applied)
     if upto > applied:
-        hint = Advice(f"node {node} has applied only {applied} entries, so no snapshot can cover more; leave out --strict")
-    elif end > purged and runs:
-        hint = Advice(hint, f"without --strict, the log is purged up to entry {end}")
-    return [finding("snapshot-covers", upto <= end, measured, f"a snapshot up to {upto} (--strict)", hint=hint)]
+        return Advice(
+            f"node {status.node_id} has applied only {applied} entries, so no snapshot can cover more; leave out --strict"
+        )
+    take_snapshot = _to_take_snapshot(status, everywhere=everywhere)
+    snapshot_end = index_of(status.snapshot)
+    can_purge_in_part = snapshot_end > index_of(status.purged) and _engine_runs(status)
+    if can_purge_in_part:
+        return Advice(take_snapshot, f"without --strict, the log is purged up to entry {snapshot_end}")
+    return take_snapshot
 
 
 def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding]:
-    """Return the rules that there is a leader to grant the permission, and a member to receive the permission."""
+    """Return the rules of `allow-next-revert`, which permits node `to` to return with less data than it has acknowledged.
+
+    To revoke the permission, a leader and another member are enough. To `allow` it, the effect on the quorum counts too.
+    """
     findings = [has_leader(observed)]
     members = observed.membership.members
     findings.append(finding("target-member", to in members, are("member", members), f"node {to} is a member"))
@@ -365,9 +401,9 @@ def revert_rules(observed: Observation, to: int, *, allow: bool) -> list[Finding
     if observed.is_up(to) and not observed.leads(to):
         measured = f"node {to} is running, so the permission ends when it acknowledges the next write; stop the node first"
         findings.append(warning("target-stopped", measured, f"node {to} is stopped"))
-    alone = no_other_recovering(observed, to)
-    if alone.verdict.refuses:
-        findings.append(alone.as_warning())
+    others_recovering = no_other_recovering(observed, to)
+    if others_recovering.verdict.refuses:
+        findings.append(others_recovering.as_warning())
     return [*findings, *_quorum_without(observed, to), _few_reverts(observed, to)]
 
 
@@ -382,23 +418,23 @@ def _target_not_leader(observed: Observation, to: int) -> Finding:
 
 def _quorum_without(observed: Observation, to: int) -> list[Finding]:
     """Warn if emptying a voter would end the quorum, because only a quorum of the other voters can admit it again."""
-    heard = [node for node in observed.membership.voters if observed.answers_only_leader(node)]
-    rest = count(observed, without=[to], joining=heard)
-    if observed.leader is None or to not in observed.membership.voters or rest.up >= rest.needed:
+    heard_by_leader = [node for node in observed.membership.voters if observed.answers_only_leader(node)]
+    other_voters = count(observed, without=[to], joining=heard_by_leader)
+    if observed.leader is None or to not in observed.membership.voters or other_voters.up >= other_voters.needed:
         return []
     measured = f"do not empty node {to}: that would end the quorum, and an empty node cannot rejoin without one"
-    return [warning("quorum-without-target", measured, f"{rest.needed} other voters up, not {rest.up}")]
+    return [warning("quorum-without-target", measured, f"{other_voters.needed} other voters up, not {other_voters.up}")]
 
 
 def _few_reverts(observed: Observation, to: int) -> Finding:
     """Check that a further permission leaves a quorum of voters that have none. A first permission always passes."""
     voters = observed.membership.voters
-    permitted = {node for node, target in observed.targets.items() if target.revert_armed}
-    others = [node for node in voters if node != to and node in permitted]
-    without_permission = len(voters) - len(others) - 1
-    holds = not others or to not in voters or without_permission >= majority(len(voters))
-    measured = f"other voters that may rejoin with less data: {listed(others)}"
-    revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others]
+    permitted = {node for node, replication in observed.targets.items() if replication.revert_armed}
+    others_permitted = [node for node in voters if node != to and node in permitted]
+    without_permission = len(voters) - len(others_permitted) - 1  # `to` is about to get it
+    holds = not others_permitted or to not in voters or without_permission >= majority(len(voters))
+    measured = f"other voters that may rejoin with less data: {listed(others_permitted)}"
+    revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others_permitted]
     hint = Advice("wait until they are back, or revoke their permission", *revoke)
     return finding("few-reverts", holds, measured, "a quorum of voters without this permission", hint=hint, overridable=True)
 

@@ -2,6 +2,8 @@
 
 The help of a command shows only the command's own options, so that it fits on a screen. The common options
 are on a page of their own (`raftctl help options`).
+
+The *path* of a command is its words without `raftctl`, such as `member add`. The program itself has an empty path.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ from raftctl.output.folding import folded
 
 _ETCD_OPTIONS: Final = frozenset({"--user", "--password-file"})
 
-_WORDS: Final = "raftctl.words"
+_COMMAND_LINE_KEY: Final = "raftctl.words"
 """The key under which Typer's context keeps the command line, so that options after `--help` count too."""
 _SHORT_HELP: Final = 200
 """The length limit of a command's short help, in characters. Typer's own limit is 45."""
@@ -67,7 +69,7 @@ class Command(TyperCommand):
         return super().get_short_help_str(limit)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        ctx.meta.setdefault(_WORDS, tuple(args))
+        ctx.meta.setdefault(_COMMAND_LINE_KEY, tuple(args))
         _check_given_once(self.params, ctx, args)
         return super().parse_args(ctx, args)
 
@@ -75,12 +77,12 @@ class Command(TyperCommand):
         return _offered(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        metavars = _page(ctx).metavars
+        metavars = _etcd_variant(ctx).metavars
         pieces = [_as_typed(piece) for piece in super().collect_usage_pieces(ctx)]
         return [metavars.get(piece, piece) for piece in pieces]
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
-        if not _write_text(ctx, formatter):
+        if not _write_etcd_text(ctx, formatter):
             super().format_help_text(ctx, formatter)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
@@ -97,28 +99,30 @@ def _check_given_once(options: Sequence[Any], ctx: Any, args: Sequence[str]) -> 
     already has.
     """
     for option in options:
-        if isinstance(option, TyperOption) and not (_is_common(option) or option.multiple or option.is_flag):
-            values = _values_of(option.opts, args)
-            if len({*values}) > 1:
-                ctx.fail(f"{option.opts[0]} takes one value, not {' and '.join(values)}")
+        if not isinstance(option, TyperOption) or _is_common(option) or option.multiple or option.is_flag:
+            continue
+        values = _values_of(option.opts, args)
+        if len(set(values)) > 1:
+            ctx.fail(f"{option.opts[0]} takes one value, not {' and '.join(values)}")
 
 
 def _values_of(names: Sequence[str], args: Sequence[str]) -> list[str]:
     """Return the values that an option has on a command line."""
     words = args[: args.index("--")] if "--" in args else args
-    found = []
-    for at, word in enumerate(words):
-        name, equals, value = word.partition("=")
+    values = []
+    for position, word in enumerate(words):
+        name, equals_sign, attached_value = word.partition("=")
         if name in names:
-            found.append(value if equals else "".join(words[at + 1 : at + 2]))
-    return found
+            next_word = words[position + 1] if position + 1 < len(words) else ""
+            values.append(attached_value if equals_sign else next_word)
+    return values
 
 
 class Group(TyperGroup):
     """A group whose commands are listed by panel, before its options."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        ctx.meta.setdefault(_WORDS, tuple(args))
+        ctx.meta.setdefault(_COMMAND_LINE_KEY, tuple(args))
         _check_given_once(self.params, ctx, args)
         return super().parse_args(ctx, args)
 
@@ -126,7 +130,9 @@ class Group(TyperGroup):
         return super().get_short_help_str(limit)
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
-        if _path(ctx) and not _write_text(ctx, formatter):  # the program's own help needs every line of the screen
+        if not _path(ctx):
+            return  # the program's own help has no description, because it needs every line of the screen
+        if not _write_etcd_text(ctx, formatter):
             super().format_help_text(ctx, formatter)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
@@ -161,27 +167,26 @@ def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None
             formatter.write_heading(panel or "Commands")
             with formatter.indentation():
                 formatter.write_dl(rows)
-        more = [one for one in _listed(ctx, Listed.BY_NAME) if panel_of(one) == panel and one not in paths]
-        if more:
-            formatter.write(folded(f"  also: {', '.join(more)}", formatter.width, " " * len("  also: ")) + "\n")
+        names_only = [name for name in _listed(ctx, Listed.BY_NAME) if panel_of(name) == panel and name not in paths]
+        if names_only:
+            label = "  also: "
+            formatter.write(folded(label + ", ".join(names_only), formatter.width, " " * len(label)) + "\n")
 
 
 def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[Any]:
-    """Return the completions that the help would list: without aliases, and without what the engine does not have.
-
-    An unlisted command that has subcommands, such as `snapshot`, is offered only if nothing else fits.
-    The common options would bury a command's own options, so they are offered only once a letter is typed.
-    """
+    """Return the completions that the help would list: without aliases, and without what the engine does not have."""
     path = _path(ctx)
-    foreign = _of_other_engine(command, path, is_etcd=_is_etcd_chosen(ctx))
-    fitting = [item for item in items if item.value not in foreign]
+    unavailable = _of_other_engine(command, path, is_etcd=_is_etcd_chosen(ctx))
+    available = [item for item in items if item.value not in unavailable]
     if incomplete in {"-", "--"} and path:
-        own = _spellings(one for one in command.params if not _is_common(one))
-        return [item for item in fitting if item.value in own] or fitting
+        # The common options would bury a command's own options, so they are offered only once a letter is typed.
+        own_options = _spellings(one for one in command.params if not _is_common(one))
+        return [item for item in available if item.value in own_options] or available
     unlisted = {_name(one) for one in subcommands(path) if COMMANDS[one].listed is Listed.NEVER}
-    if listed := [item for item in fitting if item.value not in unlisted]:
+    if listed := [item for item in available if item.value not in unlisted]:
         return listed
-    return [item for item in fitting if subcommands(item.value)]
+    # Only unlisted commands fit. Of these, the ones that have subcommands are offered, such as `snapshot`.
+    return [item for item in available if subcommands(item.value)]
 
 
 def _of_other_engine(command: Any, path: str, *, is_etcd: bool) -> set[str]:
@@ -227,7 +232,7 @@ def is_for_etcd(ctx: Any) -> bool:
 
 def _is_etcd_chosen(ctx: Any) -> bool:
     """Whether the command line, or the current context, is for an etcd cluster."""
-    words = ctx.meta.get(_WORDS, ())
+    words = ctx.meta.get(_COMMAND_LINE_KEY, ())
     engine = _values_of(("--engine",), words)
     context = _values_of(("--context", "-c"), words)
     try:
@@ -241,7 +246,7 @@ def _is_etcd_chosen(ctx: Any) -> bool:
         return False
 
 
-def _page(ctx: Any) -> Works:
+def _etcd_variant(ctx: Any) -> Works:
     """Return the parts of a command's help that differ on etcd. For raft_engine the result is empty."""
     path = _path(ctx)
     if not path or not is_for_etcd(ctx):
@@ -250,14 +255,16 @@ def _page(ctx: Any) -> Works:
 
 
 def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
-    page = COMMANDS[path].etcd if is_etcd else None
-    return page.text.partition("\n")[0] if page and page.text else str(command.get_short_help_str())
+    variant = COMMANDS[path].etcd if is_etcd else None
+    if variant and variant.text:
+        return variant.text.partition("\n")[0]
+    return str(command.get_short_help_str())
 
 
-def _write_text(ctx: Any, formatter: Any) -> bool:
+def _write_etcd_text(ctx: Any, formatter: Any) -> bool:
     """Write the description of a command on etcd, and return whether the command has a separate description for etcd."""
     path = _path(ctx)
-    text = _page(ctx).text
+    text = _etcd_variant(ctx).text
     if is_for_etcd(ctx) and not works_on_etcd(path):
         text = f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
     if text:
@@ -285,24 +292,36 @@ def _has_extra_brackets(piece: str) -> bool:
 
 
 def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
-    sections: dict[str, Rows] = {"Arguments": [], "Options": []}
-    page = _page(ctx)
+    arguments: Rows = []
+    options: Rows = []
+    variant = _etcd_variant(ctx)
     unsupported = unsupported_options(_path(ctx), on_etcd=is_for_etcd(ctx))
     for parameter in command.get_params(ctx):
         record = parameter.get_help_record(ctx)
-        if record is None or parameter.name in unsupported:
+        if record is None or parameter.name in unsupported or not _is_specific_to(command, parameter):
             continue
-        is_own_timeout = parameter.name == TIMEOUT_NAME and own_timeout(command)
-        if _is_common(parameter) and not is_own_timeout:
-            continue
-        left, text = without_notation(record)
-        if message := page.options.get(parameter.name):
-            text = f"{message}  [required]" if parameter.required else message
-            for metavar, metavar_on_etcd in page.metavars.items():
-                left = left.replace(metavar, metavar_on_etcd)
-        sections["Arguments" if parameter.param_type_name == "argument" else "Options"].append((left, text))
-    for title, rows in sections.items():
-        _write_section(formatter, title, rows)
+        rows = arguments if parameter.param_type_name == "argument" else options
+        rows.append(_parameter_row(parameter, record, variant))
+    _write_section(formatter, "Arguments", arguments)
+    _write_section(formatter, "Options", options)
+
+
+def _is_specific_to(command: Any, parameter: Any) -> bool:
+    """Return whether a parameter is the command's own, or is a `--timeout` that has a special meaning for the command."""
+    if parameter.name == TIMEOUT_NAME and own_timeout(command):
+        return True
+    return not _is_common(parameter)
+
+
+def _parameter_row(parameter: Any, record: tuple[str, str], variant: Works) -> tuple[str, str]:
+    """Return how a parameter is typed, and its help. Both use the words for etcd if `variant` describes the parameter."""
+    usage, text = without_notation(record)
+    text_on_etcd = variant.options.get(parameter.name)
+    if not text_on_etcd:
+        return usage, text
+    for metavar, metavar_on_etcd in variant.metavars.items():
+        usage = usage.replace(metavar, metavar_on_etcd)
+    return usage, f"{text_on_etcd}  [required]" if parameter.required else text_on_etcd
 
 
 def _is_common(parameter: Any) -> bool:
@@ -323,14 +342,14 @@ def _write_footer(ctx: Any, formatter: Any) -> None:
         if example and not path.startswith("explain "):
             lines += _further_uses(path)
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
-        formatter.write_paragraph()
     else:
         lines.append("More: raftctl help COMMAND | commands | options | exit-codes | json | cli")
         if is_for_etcd(ctx):
             lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
-        # The program's own help fills the screen, so only a footer of one line leaves room for an empty line.
-        if len(lines) == 1:
-            formatter.write_paragraph()
+    # The program's own help fills the screen, so only a footer of one line leaves room for an empty line.
+    has_room_for_empty_line = bool(path) or len(lines) == 1
+    if has_room_for_empty_line:
+        formatter.write_paragraph()
     formatter.write("".join(f"{line}\n" for line in lines))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Any
 
 from raftctl.cli.exit_codes import EXIT_CODES
@@ -48,12 +48,17 @@ def _tree(name: str, command: Any, context: Any, of_group: Container[tuple[str, 
     if not is_mere_group and not is_alias:
         yield from _command(name, command, context, of_group)
     subcommands = getattr(command, "commands", {})
-    counts = Counter(record for one in subcommands.values() for record in help_records(one, context, "option"))
-    shared = [record for record, count in counts.items() if count > 1 and count == len(subcommands)]
+    shared = _shared_options(subcommands.values(), context)
     if shared:
-        yield from [f"### {name}", "", f"Every `{name}` command accepts:", "", *_listed(shared)]
+        yield from [f"### {name}", "", f"Every `{name}` command accepts:", "", *_bullets(shared)]
     for sub, subcommand in subcommands.items():
         yield from _tree(f"{name} {sub}", subcommand, context, shared)
+
+
+def _shared_options(commands: Collection[Any], context: Any) -> list[tuple[str, str]]:
+    """Return the name and the help of each option that all of these commands have. A single command shares nothing."""
+    counts = Counter(record for command in commands for record in help_records(command, context, "option"))
+    return [record for record, count in counts.items() if count > 1 and count == len(commands)]
 
 
 def _explain(command: Any) -> Iterator[str]:
@@ -65,7 +70,8 @@ def _explain(command: Any) -> Iterator[str]:
         else:
             actions.append(name)
     yield from ["### explain", "", command.help, "", "    raftctl explain ACTION [the action's options]", ""]
-    yield from [f"Actions: {', '.join(f'`{action}`' for action in actions)}.", ""]
+    quoted_actions = ", ".join(f"`{action}`" for action in actions)
+    yield from [f"Actions: {quoted_actions}.", ""]
     yield from [f"Example: `{example_of('explain')}`", ""]
 
 
@@ -79,7 +85,7 @@ def _common(root: Any, context: Any) -> Iterator[str]:
         "`drain 3` and `drain --node 3` are the same.",
     ]
     yield ""
-    yield from _listed(help_records(root, context, "option", GLOBAL_PANEL))
+    yield from _bullets(help_records(root, context, "option", GLOBAL_PANEL))
 
 
 def _exit_codes() -> Iterator[str]:
@@ -101,10 +107,10 @@ def _command(name: str, command: Any, context: Any, of_group: Container[tuple[st
     options = [record for record in help_records(command, context, "option") if record not in of_group]
     if timeout := own_timeout(command):
         options.append(("--timeout TIME", timeout))
-    yield from _listed([*help_records(command, context, "argument"), *options])
+    yield from _bullets([*help_records(command, context, "argument"), *options])
     is_main = panel_of(name.partition(" ")[0]) == "Main"
-    has_options = " -" in example_of(name)
-    if is_main and has_options:  # the guides have examples of the other commands
+    example_has_options = " -" in example_of(name)
+    if is_main and example_has_options:  # the guides have examples of the other commands
         yield from [f"Example: `{example_of(name)}`", ""]
 
 
@@ -117,7 +123,7 @@ def own_timeout(command: Any) -> str:
 def without_notation(record: tuple[str, str]) -> tuple[str, str]:
     """Return the name and the help of a parameter, without the type and the range that Typer adds."""
     name, text = record
-    name = re.sub(r" <[^<>]+>$", "", name)
+    name = re.sub(r" <[^<>]+>$", "", name)  # a type in angle brackets, at the end
     bounds = r"(?:\d+<=)?x[<>]=\d+"  # such as "x>=1" or "1<=x<=9"
     alone_in_brackets = rf"\s*\[{bounds}]"
     beside_another_note = rf"{bounds}; |; {bounds}"
@@ -134,7 +140,9 @@ def help_records(command: Any, context: Any, kind: str, panel: str | None = None
     return [without_notation(record) for record in records if record is not None]
 
 
-def _listed(records: list[tuple[str, str]]) -> Iterator[str]:
+def _bullets(records: list[tuple[str, str]]) -> Iterator[str]:
+    for name, text in records:
+        one_line = " ".join(text.split())
+        yield f"- `{name}`: {one_line}" if one_line else f"- `{name}`"
     if records:
-        yield from (f"- `{name}`: {' '.join(text.split())}".removesuffix(": ") for name, text in records)
         yield ""

@@ -67,7 +67,7 @@ class HttpClusterClient:
         self._http = http
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
         self._progress = ProgressSampler(http.deadline)
-        self._gets_packed = True
+        self._asks_for_packed = True
         """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
 
     def close(self) -> None:
@@ -75,8 +75,8 @@ class HttpClusterClient:
 
     @property
     def cluster(self) -> str:
-        meant = self._nodes.identity.meant
-        return meant[0] if meant is not None else ""
+        name, _id = self._nodes.identity.meant or ("", "")
+        return name
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         return self._progress.observe(lambda: self._nodes.observe(full_timeout_for=full_timeout_for))
@@ -153,10 +153,14 @@ class HttpClusterClient:
         urls = {node: self._nodes.url_of(node) for node in nodes}
 
         def ask(node: int) -> tuple[float, float] | None:
-            begun = time.time()
+            sent_at = time.time()
             reply = send_to_node(self._http, node, "GET", urls[node] + "/livez", within_s=self._http.poll_timeout_s)
             node_time = _unix_time(reply.headers.get("date", ""))
-            return None if node_time is None else (node_time - time.time(), node_time + 1.0 - begun)
+            if node_time is None:
+                return None
+            ahead_at_least = node_time - time.time()
+            ahead_at_most = node_time + 1.0 - sent_at
+            return ahead_at_least, ahead_at_most
 
         return {node: clock for node, clock in ask_each(ask, nodes).items() if isinstance(clock, tuple)}
 
@@ -210,8 +214,9 @@ class HttpClusterClient:
         """Form the cluster, through the first endpoint that is a member."""
         body = {"members": dict(members)}
         path = f"/v1/init?wait={_duration(wait_s)}"
-        places = {host_and_port(address.management) for address in members.values()}
-        url = next((url for url in self._nodes.endpoints if host_and_port(url) in places), self._nodes.endpoints[0])
+        member_addresses = {host_and_port(address.management) for address in members.values()}
+        member_endpoints = (url for url in self._nodes.endpoints if host_and_port(url) in member_addresses)
+        url = next(member_endpoints, self._nodes.endpoints[0])
         return decoded(self._send(None, url, "POST", path, body, wait_s), models.ActionReply, url)
 
     def abort_init(self, node: int) -> models.ActionReply:
@@ -355,16 +360,18 @@ class HttpClusterClient:
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
         reply = self._try_nodes("GET", f"/v1/kv/{_escaped(key)}?consistency={consistency}")
         require_success(reply, "the node")
-        return models.Value(reply.body, int(reply.headers.get("etag", "0").removeprefix("W/").strip('"') or 0))
+        revision = reply.headers.get("etag", "0").removeprefix("W/").strip('"')  # the tag is `"N"` or `W/"N"`
+        return models.Value(reply.body, int(revision or 0))
 
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
         """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys` or `count`."""
         path = f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
-        if self._gets_packed:
+        if self._asks_for_packed:
             reply = self._try_nodes("GET", f"{path}&limit={limit}&packed={content}")
-            if reply.status != 400 or code_of(reply) != "unknown_parameter":
+            is_format_unknown = reply.status == 400 and code_of(reply) == "unknown_parameter"
+            if not is_format_unknown:
                 return key_page(reply)
-            self._gets_packed = False
+            self._asks_for_packed = False
         return key_page(self._try_nodes("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
 
     def _try_nodes(
@@ -382,24 +389,25 @@ class HttpClusterClient:
         or was not reached.
         """
         self._nodes.learn_cluster()
-        unanswered = set(self._nodes.known.unanswered)
+        silent_before = set(self._nodes.known.unanswered)
         cluster_id = self._nodes.identity.id
         try:
             reply = self._try_each(method, path, body, headers)
             is_refused = reply.status == 421 or cannot_serve(reply)
-            if not is_refused or not self._nodes.may_hide_nodes():
+            balancer_may_have_missed = is_refused and self._nodes.may_hide_nodes()
+            if not balancer_may_have_missed:
                 return reply
         except CtlError as error:
-            if not self._is_worth_second_try(error, cluster_id, unanswered):
+            if not self._is_worth_second_try(error, cluster_id, silent_before):
                 raise
         return self._try_each(method, path, body, headers)
 
-    def _is_worth_second_try(self, error: CtlError, cluster_id: str, unanswered: set[str]) -> bool:
+    def _is_worth_second_try(self, error: CtlError, cluster_id: str, silent_before: set[str]) -> bool:
         """Return whether a request that no node has served may succeed now. This may poll the nodes.
 
         Args:
             cluster_id: The cluster that the first try was for.
-            unanswered: The endpoints that were known to be silent before the first try.
+            silent_before: The endpoints that were known to be silent before the first try.
         """
         nodes = self._nodes
         if error.code not in {"other_cluster", "unreachable"}:
@@ -407,7 +415,7 @@ class HttpClusterClient:
         if error.code == "other_cluster" or nodes.identity.has_refused:
             nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
             return nodes.identity.id != cluster_id
-        may_be_slow = nodes.may_wait and bool(nodes.known.unanswered - unanswered)
+        may_be_slow = nodes.may_wait and bool(nodes.known.unanswered - silent_before)
         return nodes.may_hide_nodes() or may_be_slow
 
     def _try_each(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
@@ -422,11 +430,11 @@ class HttpClusterClient:
         """
         urls = self._candidates(needs_leader=_needs_leader(method, path))
         selector = EndpointSelector(urls, self._nodes.known, self._probe)
-        refused: Reply | None = None
+        is_unprobed_change = method != "GET" and len(urls) == 1  # a single endpoint is not probed
+        refusal_to_report: Reply | None = None
         while (url := selector.next()) is not None:
-            is_unchecked_change = method != "GET" and len(urls) == 1  # a single endpoint is not probed
-            if is_unchecked_change and (stranger := self._nodes.stranger(url)) is not None:
-                raise stranger
+            if is_unprobed_change:
+                self._require_expected_cluster(url)
             try:
                 reply = self._send_and_record(method, url, path, body, headers)
             except CtlError as error:
@@ -435,21 +443,27 @@ class HttpClusterClient:
                 selector.silent[url] = error
                 continue
             if reply.status == 421:
-                leader = self._nodes.leader_of(reply, url)
-                selector.reach(leader)
-                return self._send_and_record(method, leader, path, body, headers)
-            if method == "GET" and reply.status >= 500 and code_of(reply) == GAVE_UP:
+                leader_url = self._nodes.leader_of(reply, url)
+                selector.reach(leader_url)
+                return self._send_and_record(method, leader_url, path, body, headers)
+            if _is_unconfirmed_read(method, reply):
                 self._nodes.known.move_to_end(url)
-                refused = reply
-            elif not cannot_serve(reply):
+                refusal_to_report = reply
+            elif cannot_serve(reply):
+                refusal_to_report = _more_informative(refusal_to_report, reply)
+            else:
                 return reply
-            elif refused is None or code_of(reply) == "no_leader":
-                # `no_leader` is more informative than the error of a stopped node.
-                refused = reply
-        if refused is not None:
-            return refused
-        strangers = [CtlError(why.code, f"{url} {why.message}", hint=why.hint) for url, why in self._nodes.strangers.items()]
-        raise _no_answer([*strangers, *selector.silent.values()])
+        if refusal_to_report is not None:
+            return refusal_to_report
+        raise _no_answer([*self._errors_of_strangers(), *selector.silent.values()])
+
+    def _require_expected_cluster(self, url: str) -> None:
+        if (error := self._nodes.stranger(url)) is not None:
+            raise error
+
+    def _errors_of_strangers(self) -> list[CtlError]:
+        """Return an error for each URL that is not tried because its node belongs to another cluster."""
+        return [CtlError(why.code, f"{url} {why.message}", hint=why.hint) for url, why in self._nodes.strangers.items()]
 
     def _candidates(self, *, needs_leader: bool) -> list[str]:
         """Return the URLs to try: the endpoints, then the members. With `needs_leader`, the leader comes first."""
@@ -510,6 +524,7 @@ class HttpClusterClient:
         if node is not None:
             url = nodes.url_of(node) if method == "GET" else nodes.url_to_change(node)
             return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
+        # Both `url_of` and `leader_of` may learn of another leader, so each request looks the leader up again.
         url = nodes.url_of(nodes.leader())
         reply = self._send(nodes.leader(), url, method, path, body, wait_s)
         if reply.status == 421:
@@ -534,13 +549,26 @@ def _needs_leader(method: str, path: str) -> bool:
     return method != "GET" or "consistency=lease" in path
 
 
-def _no_answer(silent: Sequence[CtlError]) -> CtlError:
+def _is_unconfirmed_read(method: str, reply: Reply) -> bool:
+    """Return whether a node gave up a read, because the read was not confirmed in time."""
+    return method == "GET" and reply.status >= 500 and code_of(reply) == GAVE_UP
+
+
+def _more_informative(earlier: Reply | None, latest: Reply) -> Reply:
+    """Return which of two refusals to report. `no_leader` says more than the error of a stopped node."""
+    return latest if earlier is None or code_of(latest) == "no_leader" else earlier
+
+
+def _no_answer(errors: Sequence[CtlError]) -> CtlError:
     """Return the one error to report for a request that no node has answered, given the error of each URL."""
-    if len(silent) == 1 or all(isinstance(error, NoTimeLeftError) or error.code == "other_cluster" for error in silent):
-        return silent[0]
-    if late := next((error for error in silent if isinstance(error, NoTimeLeftError)), None):
-        return late  # the node that had no time may be healthy, so "no node answers" would be wrong
-    return no_node_answers([(error.message, error.hint) for error in silent], check_with=Command("status"))
+    if len(errors) == 1:
+        return errors[0]
+    if all(isinstance(error, NoTimeLeftError) or error.code == "other_cluster" for error in errors):
+        return errors[0]  # no node was silent
+    for error in errors:
+        if isinstance(error, NoTimeLeftError):
+            return error  # the node that had no time may be healthy, so "no node answers" would be wrong
+    return no_node_answers([(error.message, error.hint) for error in errors], check_with=Command("status"))
 
 
 def _unix_time(date: str) -> float | None:
