@@ -88,6 +88,7 @@ def unmet_expectation(expect: Expectation, metrics: RaftMetrics) -> str | None:
 def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> schema.Status:
     """Return the body of `/v1/status`."""
     alarms = (*node.alarms, *metrics.alarms)
+    fatal = node.fatal or metrics.fatal
     return schema.Status(
         cluster=node.cluster,
         cluster_id=node.cluster_id,
@@ -123,8 +124,8 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         runtime_config=runtime_config_body(metrics.runtime_flags),
         alarms=[_alarm_body(alarm) for alarm in alarms],
         excluded=exclusion(alarm.code for alarm in alarms),
-        fatal=node.fatal or metrics.fatal,
-        fatal_code=node.fatal_code if node.fatal or metrics.fatal else None,
+        fatal=fatal,
+        fatal_code=node.fatal_code if fatal else None,
         free_bytes=counts.free_bytes,
         log_bytes=UNSET if counts.log_bytes is None else counts.log_bytes,
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),
@@ -134,9 +135,16 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         tls=_tls_body(node.tls, metrics.membership.membership),
         waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()} or UNSET,
         stalled_members=metrics.stalled_members if metrics.waiting_ms else UNSET,
-        sync_ms=UNSET if node.raft is None else _if_measured(median(node.raft.counters.log_syncs.latest_ms)),
+        sync_ms=_median_sync_ms(node),
         replication=_replication_bodies(metrics),
     )
+
+
+def _median_sync_ms(node: NodeControl) -> float | UnsetType:
+    """Return the median duration of the log's latest syncs, if the engine runs and has measured any."""
+    if node.raft is None:
+        return UNSET
+    return _if_measured(median(node.raft.counters.log_syncs.latest_ms))
 
 
 def _replication_bodies(metrics: RaftMetrics) -> dict[int, schema.ReplicationBody] | UnsetType:
@@ -157,7 +165,9 @@ def _scrub_body(comparison: Comparison) -> schema.ScrubBody:
 
 
 def _run_body(counts: Counts, cluster_id: str) -> schema.RunBody | None:
-    run = counts.lock.summary(cluster_id, dt.datetime.now(dt.UTC)) if counts.lock is not None else None
+    if counts.lock is None:
+        return None
+    run = counts.lock.summary(cluster_id, dt.datetime.now(dt.UTC))
     return None if run is None else schema.RunBody(**msgspec.structs.asdict(run))
 
 
@@ -167,20 +177,20 @@ def _tls_body(tls: NodeTls, membership: Membership) -> schema.TlsBody | None:
     if loaded is None:
         return None
     unlinked = membership.nodes.keys() - links.keys()
-    failures = {node_id: why for node_id, why in sorted(tls.failures.items()) if node_id in unlinked}
-    path = loaded.own.path(time.time())
+    failures_of_unlinked = {node_id: why for node_id, why in sorted(tls.failures.items()) if node_id in unlinked}
+    trust_path = loaded.own.path(time.time())
     return schema.TlsBody(
         mode=loaded.settings.mode,
         domain=loaded.settings.domain,
         certificate=_certificate_body(loaded.own.chain[0]),
         authorities=[_certificate_body(authority) for authority in loaded.own.authorities],
-        intermediates=[_certificate_body(one) for one in path.intermediates],
-        authority=None if path.authority is None else _certificate_body(path.authority),
+        intermediates=[_certificate_body(one) for one in trust_path.intermediates],
+        authority=None if trust_path.authority is None else _certificate_body(trust_path.authority),
         peers={node_id: _certificate_body(one) for node_id, one in tls.certificates_of(membership.nodes).items()},
         links=dict(sorted(links.items())),
         failures={
             node_id: schema.TlsFailureBody(why.reason, why.detail, str(why.hint), steps_of(why.hint))
-            for node_id, why in failures.items()
+            for node_id, why in failures_of_unlinked.items()
         },
     )
 
@@ -261,8 +271,8 @@ def _incarnations(membership: Membership) -> dict[int, list[str]]:
     a joint change replaces its incarnation.
     """
     by_node: dict[int, list[str]] = {}
-    named: list[dict[NodeId, Incarnation]] = [*membership.configs, membership.learners]
-    for config in named:
+    voters_and_learners: list[dict[NodeId, Incarnation]] = [*membership.configs, membership.learners]
+    for config in voters_and_learners:
         for node_id, incarnation in sorted(config.items()):
             incarnations_of_node = by_node.setdefault(node_id, [])
             if incarnation not in incarnations_of_node:

@@ -41,11 +41,14 @@ class EventLog:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._kept: deque[tuple[int, bytes]] = deque(maxlen=KEPT_MAX)
+        """The latest events, each with its number and its encoded text."""
         self._count = 0
-        self._news = asyncio.Event()
+        """The number of the latest event. The first one has the number 1."""
+        self._next_change = asyncio.Event()
+        """`_wake` sets this event to wake the listeners, and replaces it with a new one."""
         self._watching: asyncio.Task[None] | None = None
-        # The event numbers of an earlier process are invalid in this process.
-        self._era = f"{context.node.incarnation[:8]}-{context.node.boot_count}"
+        # An event's id is this name and its number, because the numbers of an earlier process mean nothing here.
+        self._process_name = f"{context.node.incarnation[:8]}-{context.node.boot_count}"
 
     async def listen(self, last_id: str | None) -> AsyncIterator[bytes]:
         """Yield the stream for one listener; it ends when the endpoint stops."""
@@ -53,27 +56,28 @@ class EventLog:
             self._watching = asyncio.create_task(self._watch(), name="events")
         last_sent = self._number(last_id)
         while not self._context.stopping:
-            news = self._news
+            next_change = self._next_change
             if last_sent is None or self._is_gone(last_sent):
                 last_sent = self._count
-                yield _encode(f"{self._era}-{last_sent}", "status", self._status())
-                continue
-            missed = [text for number, text in self._kept if number > last_sent]
-            if missed:
+                yield _encode(self._event_id(last_sent), "status", self._status())
+            elif missed := [text for number, text in self._kept if number > last_sent]:
                 last_sent = self._count
                 yield b"".join(missed)
-                continue
-            if not await wait_set(news, SIGN_OF_LIFE_S):
+            elif not await wait_set(next_change, SIGN_OF_LIFE_S):
                 yield b": nothing new\n\n"
+
+    def _event_id(self, number: int) -> str:
+        return f"{self._process_name}-{number}"
 
     def _number(self, last_id: str | None) -> int | None:
         """Return the number of an event of this process, or None if the event belongs to another
         process.
         """
-        era, _, number = (last_id or "").rpartition("-")
-        if era != self._era or not number.isdecimal():
+        process_name, _, digits = (last_id or "").rpartition("-")
+        if process_name != self._process_name or not digits.isdecimal():
             return None
-        return int(number) if int(number) <= self._count else None
+        number = int(digits)
+        return number if number <= self._count else None
 
     def _is_gone(self, last_sent: int) -> bool:
         """Return whether some of the events after this number are no longer kept."""
@@ -97,16 +101,16 @@ class EventLog:
             now = self._status()
             for kind, data in differences(before, now):
                 self._count += 1
-                self._kept.append((self._count, _encode(f"{self._era}-{self._count}", kind, data)))
+                self._kept.append((self._count, _encode(self._event_id(self._count), kind, data)))
             if self._kept and now != before:
                 self._wake()
             before = now
             await asyncio.sleep(LOOK_EVERY_S)
 
     def _wake(self) -> None:
-        news = self._news
-        self._news = asyncio.Event()
-        news.set()
+        change = self._next_change
+        self._next_change = asyncio.Event()
+        change.set()
 
     def _status(self) -> dict[str, Any]:
         node = self._context.node
@@ -115,8 +119,8 @@ class EventLog:
         return status
 
 
-def _encode(number: str, kind: str, data: object) -> bytes:
-    return b"id: %s\nevent: %s\ndata: %s\n\n" % (number.encode(), kind.encode(), msgspec.json.encode(data))
+def _encode(event_id: str, kind: str, data: object) -> bytes:
+    return b"id: %s\nevent: %s\ndata: %s\n\n" % (event_id.encode(), kind.encode(), msgspec.json.encode(data))
 
 
 def differences(before: dict[str, Any], now: dict[str, Any]) -> Iterator[Event]:
@@ -128,21 +132,28 @@ def differences(before: dict[str, Any], now: dict[str, Any]) -> Iterator[Event]:
     if before["membership"] != now["membership"]:
         yield "membership", now["membership"]
     yield from _per_target(before, now, "replication", lambda target: {"state": target["state"]})
-    for kind, key in (("snapshot", "snapshot"), ("purge", "purged")):
-        if before[key] != now[key]:
-            yield kind, {"upto": now[key]}
+    if before["snapshot"] != now["snapshot"]:
+        yield "snapshot", {"upto": now["snapshot"]}
+    if before["purged"] != now["purged"]:
+        yield "purge", {"upto": now["purged"]}
     yield from _per_target(before, now, "revert", lambda target: {"armed": target["revert_armed"]})
-    old = [_name(alarm) for alarm in before["alarms"]]
-    new = [_name(alarm) for alarm in now["alarms"]]
-    for alarm in now["alarms"]:
-        if _name(alarm) not in old:
+    yield from _alarm_events(before["alarms"], now["alarms"])
+
+
+def _alarm_events(old_alarms: list[dict[str, Any]], new_alarms: list[dict[str, Any]]) -> Iterator[Event]:
+    """Yield an event for each alarm that was raised, and then for each one that has ended."""
+    old_names = [_name(alarm) for alarm in old_alarms]
+    new_names = [_name(alarm) for alarm in new_alarms]
+    for alarm in new_alarms:
+        if _name(alarm) not in old_names:
             yield "alarm", {"raised": True, **alarm}
-    for alarm in before["alarms"]:
-        if _name(alarm) not in new:
+    for alarm in old_alarms:
+        if _name(alarm) not in new_names:
             yield "alarm", {"raised": False, **alarm}
 
 
 def _name(alarm: dict[str, Any]) -> tuple[object, object]:
+    """Return what identifies an alarm even if its text changes: its code, and the node that it is about."""
     return alarm["code"], alarm.get("node")
 
 
@@ -153,11 +164,13 @@ def _per_target(
 
     A follower that is new in the status gets an event only if one of its facts is set.
     """
-    old = before.get("replication") or {}
-    new = now.get("replication") or {}
-    for node_id, target in new.items():
-        shown = facts_of(target)
-        is_blank = all(value in {False, None} for value in shown.values())
-        is_news = shown != facts_of(old[node_id]) if node_id in old else not is_blank
+    old_targets = before.get("replication") or {}
+    new_targets = now.get("replication") or {}
+    for node_id, target in new_targets.items():
+        facts = facts_of(target)
+        if node_id in old_targets:
+            is_news = facts != facts_of(old_targets[node_id])
+        else:
+            is_news = any(value not in {False, None} for value in facts.values())
         if is_news:
-            yield kind, {"node": int(node_id), **shown}
+            yield kind, {"node": int(node_id), **facts}

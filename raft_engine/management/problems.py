@@ -222,8 +222,7 @@ def as_problem(error: Exception) -> ProblemError:
         case Stopped():
             return ProblemError(RefusalCode.SHUTTING_DOWN.value, str(error))
         case Fatal():
-            detail, hint = (error.message, error.hint) if isinstance(error, StorageFailed) else (str(error), "")
-            return ProblemError("fatal", detail, hint=hint or FAILURE_HINT)
+            return _fatal_problem(error)
         case WouldLose():
             return ProblemError("would_lose", error.message, hint=error.hint)
         case StorageError():
@@ -236,6 +235,13 @@ def as_problem(error: Exception) -> ProblemError:
         case _:
             _log.error("a request failed because of a bug", exc_info=error)
             return ProblemError("internal", "this is a bug; the node's log has the details")
+
+
+def _fatal_problem(error: Fatal) -> ProblemError:
+    """Return the problem for a failure of the engine. Only a failure of the disk may have a hint of its own."""
+    if isinstance(error, StorageFailed):
+        return ProblemError("fatal", error.message, hint=error.hint or FAILURE_HINT)
+    return ProblemError("fatal", str(error), hint=FAILURE_HINT)
 
 
 _REVEALING: Final = frozenset({"not_ready", "other_cluster", "other_node"})

@@ -35,6 +35,7 @@ class Readiness:
     def __init__(self, node: NodeControl) -> None:
         self._node = node
         self._engine_starts = node.member.engine_starts
+        """How often the engine had started at the last `_forget`. A read counts only for the engine that got it."""
         self._read: asyncio.Future[bool] | None = None
         """The latest read. Its result says whether the node has caught up, and True holds until `_forget`."""
         self._ticket: Ticket | None = None
@@ -46,15 +47,11 @@ class Readiness:
         if reason is not None or node.raft is None:
             self._forget()
             return reason
-        if self._engine_starts != node.member.engine_starts:
-            self._forget()
-        if self._read is None or (self._read.done() and not self._read.result()):
-            self._read = self._begin_read(node.raft)
-        read = self._read
+        read = self._current_read(node.raft)
         if not read.done():
             await asyncio.wait([read], timeout=PROBE_WAIT_S)
         if read.done() and read.result():
-            return _why_not_serving(node)
+            return _why_not_serving(node)  # the node's state may have changed during the wait
         applied = metrics_of(node).applied.index
         return f"the node is not known to have caught up with the leader: it has applied the log up to {applied}"
 
@@ -71,6 +68,19 @@ class Readiness:
             return f"node {metrics.me.node_id} does not lead; node {metrics.leader} does"
         return missing_quorum(metrics) or None
 
+    @property
+    def _has_engine_restarted(self) -> bool:
+        return self._engine_starts != self._node.member.engine_starts
+
+    def _current_read(self, raft: Raft) -> asyncio.Future[bool]:
+        """Return this engine's read that is in progress or has succeeded. If there is none, begin one."""
+        if self._has_engine_restarted:
+            self._forget()
+        has_failed = self._read is not None and self._read.done() and not self._read.result()
+        if self._read is None or has_failed:
+            self._read = self._begin_read(raft)
+        return self._read
+
     def _begin_read(self, raft: Raft) -> asyncio.Future[bool]:
         read: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
@@ -83,7 +93,7 @@ class Readiness:
     def _forget(self) -> None:
         """Make the next probe ask the leader again."""
         raft = self._node.raft
-        if raft is not None and self._ticket is not None and self._engine_starts == self._node.member.engine_starts:
+        if raft is not None and self._ticket is not None and not self._has_engine_restarted:
             raft.forget(self._ticket)
         self._read = self._ticket = None
         self._engine_starts = self._node.member.engine_starts

@@ -47,7 +47,13 @@ AFTER_REDIRECT: Final = (
 _DURATION: Final = re.compile(rb"(\d{1,9}(?:\.\d{1,6})?)(ms|s|m)")
 _UNIT_S: Final = {b"ms": 0.001, b"s": 1.0, b"m": 60.0}
 _BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+"""A % that two hex digits do not follow."""
 _IDEMPOTENCY_KEY: Final = re.compile(rb"(?! )[\x20-\x7e]{1,255}(?<! )")
+"""From 1 to 255 printable ASCII characters, of which neither the first nor the last is a space."""
+_BASE64_FIELD: Final = re.compile(r'("value_base64"\s*:\s*")([^"]*)')
+"""The JSON field `value_base64`. The groups are everything up to the opening quote of its value, and the value."""
+_LINE_BREAK: Final = re.compile(r"\\[rn]|\s")
+"""A line break that is escaped as in JSON, or any white space."""
 _LISTS: Final = {"if_match", "if_none_match", "transfer_encoding", "upgrade", "expect", "x_forwarded_for"}
 """Headers that may be split into several lines (RFC 9110 5.3)."""
 
@@ -55,7 +61,6 @@ _encode: Final = msgspec.json.Encoder().encode
 _decode_expectation: Final = msgspec.json.Decoder(ExpectBody).decode
 
 T = TypeVar("T")
-_BASE64: Final = re.compile(r'("value_base64"\s*:\s*")([^"]*)')
 
 
 class ClientGoneError(Exception):
@@ -116,12 +121,13 @@ def read_fields(headers: HeaderList) -> Fields:
         attribute = _FIELD_OF.get(name)
         if attribute is None:
             continue
-        earlier = getattr(fields, attribute)
-        if earlier is not None:
-            if attribute not in _LISTS:
-                raise malformed(f"the header {name.decode()} is repeated")
-            value = earlier + b", " + value  # noqa: PLW2901 (one list)
-        setattr(fields, attribute, value)
+        earlier_value = getattr(fields, attribute)
+        if earlier_value is None:
+            setattr(fields, attribute, value)
+        elif attribute in _LISTS:
+            setattr(fields, attribute, earlier_value + b", " + value)
+        else:
+            raise malformed(f"the header {name.decode()} is repeated")
     return fields
 
 
@@ -135,7 +141,8 @@ def admit_origin(security: Security, tls: NodeTls, fields: Fields, *, is_1_0: bo
     """
     if fields.origin is not None:
         raise ProblemError("origin_refused", "the request has an Origin header; web pages may not use this endpoint")
-    if fields.sec_fetch_site == b"cross-site" and fields.sec_fetch_user != b"?1":
+    is_followed_link = fields.sec_fetch_user == b"?1"  # "?1" is how a structured header writes true
+    if fields.sec_fetch_site == b"cross-site" and not is_followed_link:
         detail = "this cross-site request is refused; from another site, only links that a user follows are allowed"
         raise ProblemError("origin_refused", detail)
     if fields.host is None:
@@ -156,16 +163,16 @@ def admit_addressee(cluster_id: str, node_id: int, fields: Fields) -> None:
     Raises:
         ProblemError: The code is `other_cluster` or `other_node`.
     """
-    meant = fields.x_raft_cluster
-    if meant is not None and cluster_id and meant != cluster_id.encode():
-        raise ProblemError(
-            "other_cluster",
-            f"the request is meant for cluster {printable(meant.decode('latin-1'))}, but this node belongs to {cluster_id}",
-            hint="check the address; if a recovery or a restore made a new cluster, use the new cluster's id",
-        )
-    meant = fields.x_raft_node
-    if meant is not None and meant != b"%d" % node_id:
-        detail = f"the request is meant for node {printable(meant.decode('latin-1'))}, but this is node {node_id}"
+    named_cluster = fields.x_raft_cluster
+    if named_cluster is not None and cluster_id and named_cluster != cluster_id.encode():
+        quoted = printable(named_cluster.decode("latin-1"))
+        detail = f"the request is meant for cluster {quoted}, but this node belongs to {cluster_id}"
+        hint = "check the address; if a recovery or a restore made a new cluster, use the new cluster's id"
+        raise ProblemError("other_cluster", detail, hint=hint)
+    named_node = fields.x_raft_node
+    if named_node is not None and named_node != b"%d" % node_id:
+        quoted = printable(named_node.decode("latin-1"))
+        detail = f"the request is meant for node {quoted}, but this is node {node_id}"
         hint = "use the node's own address; through a load balancer, repeat the request"
         raise ProblemError("other_node", detail, hint=hint)
 
@@ -180,9 +187,9 @@ def read_query(query_string: bytes, known: Collection[str]) -> dict[str, bytes]:
         return {}
     values: dict[str, bytes] = {}
     for part in query_string.split(b"&"):
-        raw_name, _, raw_value = part.partition(b"=")
         if not part:
             continue
+        raw_name, _, raw_value = part.partition(b"=")
         name = unescape(raw_name.replace(b"+", b" "), "the query").decode("utf-8", "replace")
         if name not in known:
             hint = f"known: {', '.join(sorted(known))}" if known else "this path takes no query parameters"
@@ -314,7 +321,7 @@ async def read_body(receive: Receive, fields: Fields, bytes_max: int) -> bytes:
     # The digits are counted first, because `int` refuses very long numbers.
     if declared is not None and (len(declared) > 18 or int(declared) > bytes_max):
         raise _too_large(bytes_max)
-    parts: list[bytes] = []
+    earlier_parts: list[bytes] = []
     size = 0
     while True:
         message = await receive()
@@ -326,12 +333,13 @@ async def read_body(receive: Receive, fields: Fields, bytes_max: int) -> bytes:
             raise _too_large(bytes_max)
         if not message["more_body"]:
             break
-        parts.append(part)
+        earlier_parts.append(part)
     if declared is not None and int(declared) != size:
         raise malformed(f"the body has {size} bytes but Content-Length is {int(declared)}")
-    if not size and coding is not None and fields.upgrade is not None:
+    is_chunked = coding is not None
+    if size == 0 and is_chunked and fields.upgrade is not None:  # the server may have dropped the body
         raise malformed("the body is missing", "send the request without an Upgrade header")
-    return b"".join((*parts, part)) if parts else part
+    return b"".join((*earlier_parts, part)) if earlier_parts else part
 
 
 def _too_large(bytes_max: int) -> ProblemError:
@@ -355,11 +363,13 @@ def decode_json(body: bytes, fields: Fields, decoder: msgspec.json.Decoder[T]) -
     if body or fields.content_type is not None:
         declared = media_type(fields)
         if declared != JSON:
-            detail = f"the content type is {printable(declared.decode('latin-1')) if declared else 'missing'}"
+            shown = printable(declared.decode("latin-1")) if declared else "missing"
+            detail = f"the content type is {shown}"
             raise ProblemError("unsupported_media_type", detail, hint="send the header Content-Type: application/json")
     try:
         return decoder.decode(body or b"{}")
     except UNREADABLE as error:
+        # Try again without what some tools add. If that fails too, the first error is reported.
         plain = _plain_json(body)
         if plain != body:
             with suppress(*UNREADABLE):
@@ -377,7 +387,12 @@ def _plain_json(body: bytes) -> bytes:
         text = decode(body, "the body")
     except UnreadableTextError:
         return body
-    return _BASE64.sub(lambda match: match[1] + re.sub(r"\\[rn]|\s", "", match[2]), text).encode()
+    return _BASE64_FIELD.sub(_without_line_breaks, text).encode()
+
+
+def _without_line_breaks(base64_field: re.Match[str]) -> str:
+    up_to_value, value = base64_field.groups()
+    return f"{up_to_value}{_LINE_BREAK.sub('', value)}"
 
 
 def json_reply(value: object, status: int = 200, headers: tuple[tuple[bytes, bytes], ...] = ()) -> Reply:
@@ -429,28 +444,28 @@ async def send_stream(receive: Receive, send: Send, reply: Reply, standing: Head
     await send({"type": "http.response.start", "status": reply.status, "headers": headers})
     disconnected = asyncio.ensure_future(_until_disconnected(receive))
     pieces = aiter(reply.stream)
-    piece: asyncio.Future[bytes | None] | None = None
+    next_piece: asyncio.Future[bytes | None] | None = None
     try:
         while True:
-            piece = asyncio.ensure_future(_next(pieces))
-            await asyncio.wait((piece, disconnected), return_when=asyncio.FIRST_COMPLETED)
+            next_piece = asyncio.ensure_future(_next(pieces))
+            await asyncio.wait((next_piece, disconnected), return_when=asyncio.FIRST_COMPLETED)
             if disconnected.done():
-                piece.cancel()
-                await asyncio.wait((piece,))
+                next_piece.cancel()
+                await asyncio.wait((next_piece,))
                 return
             try:
-                data = piece.result()
+                piece = next_piece.result()
             except Exception as error:  # noqa: BLE001 (there is no other way to tell the client: a part of the reply is sent)
                 _log.warning("a reply is incomplete: %s", error)
                 return
-            if data is None:
-                break
-            await send({"type": "http.response.body", "body": data, "more_body": True})
-        await send({"type": "http.response.body", "body": b""})
+            if piece is None:  # the stream has ended
+                await send({"type": "http.response.body", "body": b""})
+                return
+            await send({"type": "http.response.body", "body": piece, "more_body": True})
     finally:
         disconnected.cancel()
-        if piece is not None:
-            piece.cancel()
+        if next_piece is not None:
+            next_piece.cancel()
 
 
 async def _next(pieces: AsyncIterator[bytes]) -> bytes | None:

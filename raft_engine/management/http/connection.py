@@ -61,9 +61,9 @@ class Connection(ParsingConnection):
     # The fields that a plain request touches are slots, so they lie together in memory and not in
     # uvicorn's large dictionary.
     __slots__ = (
+        "_closes_after_replies",
         "_fast_path",
         "_held",
-        "_is_last",
         "_partial",
         "_slots",
         "_slots_max",
@@ -93,7 +93,7 @@ class Connection(ParsingConnection):
         self._held: bytearray | None = None
         """Data after a request that has to wait for earlier replies."""
         self.host = ""
-        self._is_last = False
+        self._closes_after_replies = False
         """The connection closes after the replies to the received requests."""
         self._half_closed_since = NEVER
 
@@ -144,13 +144,15 @@ class Connection(ParsingConnection):
         if self._held is not None:
             if not self.transport.is_closing():
                 self._held += data
-        elif self._fast_path is None or self.is_parsing or (self.cycle is not None and not self.cycle.response_complete):
+            return
+        is_answering = self.cycle is not None and not self.cycle.response_complete  # the property, without its call
+        if self._fast_path is None or self.is_parsing or is_answering:
             # The parser keeps the connection until its last request is answered. What it leaves over is held.
             self._hold(self.parse(data))
-        else:
-            if self._partial:
-                data = self._take_partial() + data
-            self._take(self._fast_path, data)
+            return
+        if self._partial:
+            data = self._take_partial() + data
+        self._take(self._fast_path, data)
 
     def _take(self, fast_path: FastPath, data: bytes) -> None:
         """Give each plain request for a key in `data` a slot, and begin it. Stop at the first other request:
@@ -164,23 +166,24 @@ class Connection(ParsingConnection):
         end = len(data)
         slots = self._slots
         while at < end:
-            has_free_slot = len(slots) < self._slots_max
-            request = fast_path.find(data, at, self.host, self.certificate) if has_free_slot else None
+            if len(slots) >= self._slots_max:  # all slots are in use, or the client does not read its replies
+                self._hold(data[at:])
+                return
+            request = fast_path.find(data, at, self.host, self.certificate)
             if request is MORE and self._bodies.try_take(end - at):
                 self._partial = data[at:]
                 if not slots and self.begun == NEVER:
                     self.begun = self.loop.time()
                 return
-            # The request gets no slot if it is not plain, is incomplete, is a call, or must wait for the previous reply.
-            if not request or request is MORE or request.call or (slots and slots[-1].holds_up(request)):
-                is_client_reading = self._slots_max > 0
-                if slots or not is_client_reading:
-                    self._hold(data[at:])
-                elif request is not None and request.call:
-                    self._begin_call(request.call)
-                    self._hold(self.parse(data[request.end :]))
-                else:
-                    self._hold(self.parse(data[at:]))
+            if request is None or request is MORE:  # it is the parser's, once the earlier replies are sent
+                self._hold(data[at:] if slots else self.parse(data[at:]))
+                return
+            if slots and (request.call or slots[-1].holds_up(request)):
+                self._hold(data[at:])
+                return
+            if request.call:
+                self._begin_call(request.call)
+                self._hold(self.parse(data[request.end :]))
                 return
             is_next = not slots
             if is_next:
@@ -208,7 +211,8 @@ class Connection(ParsingConnection):
             keep_alive=True,
             on_response=self.on_response_complete,
         )
-        task = self.loop.create_task(self.cycle.run_asgi(functools.partial(cast("Any", self.config.app).answer_call, call)))
+        answer = functools.partial(cast("Any", self.config.app).answer_call, call)
+        task = self.loop.create_task(self.cycle.run_asgi(answer))
         task.add_done_callback(self.tasks.discard)
         self.tasks.add(task)
 
@@ -229,65 +233,77 @@ class Connection(ParsingConnection):
     def _send_replies(self) -> None:
         """Send finished replies in the order of the requests."""
         slots = self._slots
-        while slots and (reply := slots[0].reply) is not None:
+        while slots:
+            reply = slots[0].reply
+            if reply is None:  # the oldest request is not answered yet
+                return
             if reply:
                 slots.popleft()
                 self.socket.write(reply)
-            elif self._slots_max:  # an empty reply stands for a large value, which is read only if it can be sent
-                slots[0].resume()
-            else:
+                continue
+            # An empty reply stands for a large value, which is read only when it can be sent.
+            is_client_reading = self._slots_max > 0
+            if not is_client_reading:
                 return
-        if slots:
-            return
+            slots[0].resume()
+
         self.idle_from = self.loop.time()
         if self._partial:
             self.begun = self.idle_from
         if self._held is not None:
             self.loop.call_soon(self._go_on)
-        elif self._is_last:
-            self.loop.call_soon(self._close_if_over)  # `_take` may have further requests
+        elif self._closes_after_replies:
+            self.loop.call_soon(self._close_if_answered)  # `_take` may have further requests
 
     def _go_on(self) -> None:
         """Process the data that waited for earlier replies."""
         held = self._held
         self._held = None
-        if held is not None and not self.transport.is_closing():
-            self.flow.is_held = False
-            self.flow.resume_reading()
-            if self.is_parsing:
-                self.begun = self.loop.time()
-            self.data_received(bytes(held))
-            self._close_if_over()
+        if held is None or self.transport.is_closing():
+            return
+        self.flow.is_held = False
+        self.flow.resume_reading()
+        if self.is_parsing:
+            self.begun = self.loop.time()
+        self.data_received(bytes(held))
+        self._close_if_answered()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
         if self._held is not None and not self.pipeline:
             self.loop.call_soon(self._go_on)
-        self._close_if_over()
+        self._close_if_answered()
 
     @property
     def _owes_replies(self) -> bool:
         return bool(self._slots or self._held or self.is_answering or self.pipeline)
 
-    def _close_if_over(self) -> None:
-        """Close the connection after the last reply."""
-        if self._is_last and not self._owes_replies:
+    def _close_if_answered(self) -> None:
+        """Close the connection if it is to close after its replies, and owes none any more."""
+        if self._closes_after_replies and not self._owes_replies:
             self.transport.close()
 
     # -- timeouts and closing ----------------------------------------------------------------------
 
     def check_timeouts(self, now: float) -> None:
         """Answer requests that waited too long, and close a connection on which nothing arrives."""
-        for slot in [slot for slot in self._slots if slot.reply is None and slot.begun < now - DEFAULT_WAIT_S]:
+        overdue = [slot for slot in self._slots if slot.reply is None and slot.begun < now - DEFAULT_WAIT_S]
+        for slot in overdue:
             slot.time_out()
-        if self.begun < now - REQUEST_ARRIVES_WITHIN_S:
-            if self._partial or self.is_parsing:
-                self._refuse_partial(ProblemError("request_timeout", "the rest of the request did not come in time"))
-            else:
-                self.transport.close()
-        elif self.idle_from < now - KEEP_ALIVE_S or self._half_closed_since < now - HALF_CLOSED_S:
+
+        is_request_late = self.begun < now - REQUEST_ARRIVES_WITHIN_S
+        has_idled_too_long = self.idle_from < now - KEEP_ALIVE_S
+        is_half_closed_too_long = self._half_closed_since < now - HALF_CLOSED_S
+        if is_request_late and self._has_incomplete_request:
+            self._refuse_partial(ProblemError("request_timeout", "the rest of the request did not come in time"))
+        elif is_request_late or has_idled_too_long or is_half_closed_too_long:
             self.transport.close()
         self.lingering.check_timeouts(now)
+
+    @property
+    def _has_incomplete_request(self) -> bool:
+        """Whether the fast path or the parser has the beginning of a request."""
+        return bool(self._partial) or self.is_parsing
 
     def _refuse_partial(self, problem: ProblemError) -> None:
         """Answer an incomplete request."""
@@ -297,7 +313,7 @@ class Connection(ParsingConnection):
     def shutdown(self) -> None:
         """Close the connection after the replies to requests in progress."""
         if self._slots:
-            self._is_last = True
+            self._closes_after_replies = True
         else:
             super().shutdown()
 
@@ -308,7 +324,8 @@ class Connection(ParsingConnection):
 
     def give_up(self) -> None:
         """Answer unfinished requests with an error, and close the connection."""
-        for slot in [slot for slot in self._slots if slot.reply is None]:
+        unanswered = [slot for slot in self._slots if slot.reply is None]
+        for slot in unanswered:
             slot.give_up()
         self.socket.close()
 
@@ -329,9 +346,9 @@ class Connection(ParsingConnection):
         self.has_ended = True
         if self.transport.is_closing():
             return False
-        if not (self._slots or self._held) and (self._partial or self.is_parsing):
+        if self._has_incomplete_request and not self._slots and not self._held:
             self._refuse_partial(malformed("the connection was closed before the request was complete"))
-        self._is_last = True
+        self._closes_after_replies = True
         self._half_closed_since = self.loop.time()
         is_streaming = self.is_answering and self.cycle.response_started
         return self._owes_replies and not is_streaming

@@ -80,14 +80,18 @@ requests take no more memory than the one reply that the parser holds.
 """
 HEADS_MAX = 512
 """The number of header blocks that are kept; a client uses one or two."""
-_HEAD_AGE_S: Final = 0.01
+_OK_HEAD_AGE_S: Final = 0.01
+"""How long the common headers for status 200 are reused."""
 
 _PUT: Final = b"PUT /v1/kv/"
 _GET: Final = b"GET /v1/kv/"
-_TARGET_AT: Final = len(_PUT)
+_KEY_AT: Final = len(_PUT)
+"""The position of the key in a request line. The bytes before it show whether a request may be plain."""
 _CALLS: Final = {f"{row.method} {row.path}".encode(): row for row in routes.endpoints}
-_CALL_STARTS: Final = {route[:_TARGET_AT] for route in _CALLS}
+"""The endpoints of calls, by their method and path as a request line has them."""
+_CALL_STARTS: Final = {route[:_KEY_AT] for route in _CALLS}
 _CALL_LINE: Final = re.compile(rb"([^?]+)(?:\?wait=(\d{1,5})ms)?")
+"""The request line of a call, without the version. The groups are the method with the path, and the wait in ms."""
 _VERSION: Final = b" HTTP/1.1\r\n"
 _VERSION_BYTES: Final = len(_VERSION)
 _KEY_LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~!$&'()*+,;=:@%/"
@@ -102,10 +106,12 @@ _FOUND: Final = (
 )
 """The reply to a read, after the common headers for status 200."""
 _WRITTEN: Final = b"%bx-raft-applied: %d\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
+"""The reply to a write: the common headers for status 200, X-Raft-Applied, the length, and the start of the body."""
 _REVISION: Final = b'},"revision":'
 _LEASE: Final = b"?consistency=lease"
 _STALE: Final = b"?consistency=stale"
 _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)")
+"""A header line. The groups are the name, and a value of printable ASCII that neither begins nor ends with a space."""
 _PLAIN: Final = {
     b"host",
     b"content-length",
@@ -184,12 +190,12 @@ class FastPath:
         self._heads: dict[bytes, Head] = {}
         self._requests = context.requests
         # The cached result of `_head_of_ok`, the headers that it was built from, and when it expires.
-        self._ok = b""
+        self._ok_head = b""
         self._ok_headers: HeaderList = []
         self._ok_until = 0.0
         # The cached result of `_front_of_written`, and the values for which it is valid.
         self._written = b""
-        self._written_at: LogId | None = None
+        self._written_applied: LogId | None = None
         self._written_term = self._written_digits = 0
 
     # -- input -------------------------------------------------------------------------------------
@@ -202,7 +208,7 @@ class FastPath:
         the guessing of tokens. `client` is the client's address. `certificate` is the connection's
         certificate, which counts only if there is no token.
         """
-        start = data[at : at + _TARGET_AT]
+        start = data[at : at + _KEY_AT]
         is_put = start == _PUT
         is_for_store = (is_put or start == _GET) and self._has_store
         if not is_for_store and start not in _CALL_STARTS:
@@ -212,22 +218,24 @@ class FastPath:
         if head_end < 0:
             # If lines end with a bare LF, the end that is searched for above may never come.
             has_bare_lf = data.count(b"\n", at) != data.count(b"\r\n", at)
-            return None if has_bare_lf or len(data) - at >= HEAD_BYTES_MAX else MORE
+            is_too_long = len(data) - at >= HEAD_BYTES_MAX
+            return None if has_bare_lf or is_too_long else MORE
         line_end = data.find(_VERSION, at, head_end + 2)
         if line_end < 0:
             return None
 
         # A stored head has the permissions of its token, so it is valid only while the access rules are the same.
         block = data[line_end + _VERSION_BYTES : head_end + 2]
-        head = self._heads.get(block) if self.context.node.security is self.security else None
-        if head is None or head.needs_check:
-            head = self._checked(head or self._new_head(block), client)
-            if head is None:
-                return None
+        stored_head = self._heads.get(block) if self.context.node.security is self.security else None
+        head = self._new_head(block) if stored_head is None else stored_head
+        if head is not None and head.needs_check:
+            head = self._checked(head, client)
+        if head is None:
+            return None
         if certificate is not None and head.needs_certificate:
             head = self._with_certificate(head, certificate)
 
-        target = data[at + _TARGET_AT : line_end]
+        target = data[at + _KEY_AT : line_end]
         body_at = head_end + 4
         if not is_put:
             return _get(target, head, body_at) if is_for_store else _call(data[at:line_end], head, data, body_at)
@@ -243,11 +251,11 @@ class FastPath:
         end = body_at + length
         return Request(key, data[body_at:end], b"", end) if len(data) >= end else MORE
 
-    def _checked(self, head: Head | None, client: str) -> Head | None:
+    def _checked(self, head: Head, client: str) -> Head | None:
         """Return the header block if this client may use it now, or None if the request must go to
         the parser.
         """
-        if head is None or (head.token and not self.context.authentication.was_tried(client, head.token)):
+        if head.token and not self.context.authentication.was_tried(client, head.token):
             return None
         is_for_us = head.cluster is None or head.cluster == self.context.node.cluster_id.encode()
         return head if is_for_us else None
@@ -294,11 +302,11 @@ class FastPath:
         writes of a batch, and is cached.
         """
         applied = self.context.node.store.last_applied
-        if applied is not self._written_at or result.term != self._written_term or digits != self._written_digits:
-            body = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
-            length = len(body) + 2 * digits + len(_REVISION) + 1
-            self._written = _WRITTEN % (self._head_of_ok(), applied.index, length, body)
-            self._written_at = applied
+        if applied is not self._written_applied or result.term != self._written_term or digits != self._written_digits:
+            body_start = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
+            length = len(body_start) + digits + len(_REVISION) + digits + 1  # the last byte is the closing brace
+            self._written = _WRITTEN % (self._head_of_ok(), applied.index, length, body_start)
+            self._written_applied = applied
             self._written_term = result.term
             self._written_digits = digits
         return self._written
@@ -317,8 +325,9 @@ class FastPath:
             if not is_next and len(value) > QUEUED_VALUE_BYTES_MAX:
                 return b""
             self._requests[_GET_DONE] += 1
-            head = self._ok if self.now() < self._ok_until else self._head_of_ok()
-            return _FOUND % (head, store.last_applied.index, revision, len(value), value)
+            # `_head_of_ok` checks its cache too. Checking it here saves the call.
+            ok_head = self._ok_head if self.now() < self._ok_until else self._head_of_ok()
+            return _FOUND % (ok_head, store.last_applied.index, revision, len(value), value)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
             return self.problem("GET", as_problem(error))
 
@@ -361,10 +370,10 @@ class FastPath:
         if now >= self._ok_until:
             headers = self._default_headers() + self.context.standing()[:-1]  # the last one is X-Raft-Applied
             if headers != self._ok_headers:
-                self._ok = STATUS_LINE[200] + _lines(headers)
+                self._ok_head = STATUS_LINE[200] + _lines(headers)
                 self._ok_headers = headers
-            self._ok_until = now + _HEAD_AGE_S
-        return self._ok
+            self._ok_until = now + _OK_HEAD_AGE_S
+        return self._ok_head
 
 
 class Slot:
@@ -435,24 +444,26 @@ class Slot:
         context = self.fast_path.context
         try:
             node = context.node
-            self.raft = raft = node.raft or context.raft()
+            raft = node.raft or context.raft()  # without an engine, the call raises the reason
+            self.raft = raft
             value = request.value
             if value is not None:
                 data = encode_plain_put(request.key, value)
-                if node.forwards_writes and (forwarder := node.forwarder) is not None:
+                forwarder = node.forwarder if node.forwards_writes else None
+                if forwarder is not None:
                     self.forwardable = data
                     if forwarder.has_other_leader:
                         self.forwarding = asyncio.create_task(self._forward(forwarder, data))
                         return
                 ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
                 if ticket is None:  # the engine has ended or the store is damaged, so the write needs the checks
-                    check_can_apply(raft, context.node.store, data)
+                    check_can_apply(raft, node.store, data)
                     ticket = raft.submit_write(data, self.written)
                 self.ticket = ticket
             elif request.consistency == _STALE:
                 context.raft()  # a failed engine must not serve reads
-                check_has_data(context.node)
-                if context.node.store.is_slow and not context.node.store.is_cached(self.key):
+                check_has_data(node)
+                if node.store.is_slow and not node.store.is_cached(self.key):
                     self._fetch_and_read()
                 else:
                     self._reply(self.fast_path.read(self.key, self.is_next))
@@ -493,11 +504,13 @@ class Slot:
             assert isinstance(outcome, Refusal), outcome
             self.reply = self.fast_path.problem("GET", unreadable(outcome))
             self.answered()
-        elif (store := self.fast_path.context.node.store).is_slow and not store.is_cached(self.key):
+            return
+        store = self.fast_path.context.node.store
+        if store.is_slow and not store.is_cached(self.key):
             self._fetch_and_read()
-        else:
-            self.reply = self.fast_path.read(self.key, self.is_next)
-            self.answered()
+            return
+        self.reply = self.fast_path.read(self.key, self.is_next)
+        self.answered()
 
     def resume(self) -> None:
         """Read a large value, because its reply is next. If `reply` is None afterwards, the value
@@ -524,7 +537,8 @@ class Slot:
         """Stop waiting. The outcome is unknown, unless the request is a write that was not appended."""
         if self.forwarding is not None:  # the forwarder has the same deadline, and knows whether it has sent the write
             return
-        if self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket):
+        is_withdrawn = self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket)
+        if is_withdrawn:
             problem = refusal_problem(not_taken(DEFAULT_WAIT_S))
         elif self.method == "PUT":
             problem = write_timed_out(DEFAULT_WAIT_S)
@@ -571,21 +585,25 @@ def _get(target: bytes, head: Head, body_at: int) -> Request | None:
 def _call(line: bytes, head: Head, data: bytes, body_at: int) -> Request | None:
     """Return the call with this method and target, like `FastPath.find`."""
     match = _CALL_LINE.fullmatch(line)
-    length = head.content_length
-    if match is None or match[1] not in _CALLS or length is None or length > BODY_BYTES_MAX:
+    if match is None:
         return None
-    endpoint = _CALLS[match[1]]
-    end = body_at + length
-    if not (head.may_read if endpoint.role is Role.READ else head.may_write):
+    endpoint = _CALLS.get(match[1])
+    length = head.content_length
+    if endpoint is None or length is None or length > BODY_BYTES_MAX:
+        return None
+    is_allowed = head.may_read if endpoint.role is Role.READ else head.may_write
+    if not is_allowed:
         return None
     wait_s = int(match[2]) * 0.001 if match[2] else endpoint.default_wait_s
+    end = body_at + length
     call = PlainCall(endpoint, head.fields, wait_s, data[body_at:end])
     return Request(b"", None, b"", end, call) if len(data) >= end else MORE
 
 
 def _key(target: bytes) -> bytes | None:
     """Return the key in the rest of a path, or None if the path is not plain."""
-    if target.translate(None, _KEY_LETTERS):
+    other_letters = target.translate(None, _KEY_LETTERS)  # what remains when the allowed ones are deleted
+    if other_letters:
         return None
     if b"%" in target:
         try:
@@ -604,10 +622,11 @@ def _plain_headers(block: bytes) -> HeaderList | None:
             return None
         headers.append((match[1].lower(), match[2]))
     values = dict(headers)
-    if len(values) < len(headers) or not values.keys() <= _PLAIN:
+    has_repeated_name = len(values) < len(headers)
+    if has_repeated_name or not _PLAIN.issuperset(values):
         return None
     options = values.get(b"connection", b"keep-alive").lower().split(b",")
-    if not {option.strip() for option in options} <= _CONNECTION_OPTIONS:
+    if any(option.strip() not in _CONNECTION_OPTIONS for option in options):
         return None
     if values.get(b"content-type", b"").lower().startswith(b"multipart/"):
         return None

@@ -114,8 +114,10 @@ class ParsingConnection(HttpToolsProtocol):
         while at < len(data) and not self.is_refused:
             if self.pipeline:
                 return data[at:]
-            # The declared rest of a body can hold no further requests, so it need not be cut into pieces.
-            size = PIECE_BYTES if len(data) - at <= PIECE_BYTES else PIECE_BYTES + self._body_left()
+            size = PIECE_BYTES
+            if len(data) - at > PIECE_BYTES:
+                # The declared rest of a body can hold no further requests, so it need not be cut into pieces.
+                size += self._body_left()
             piece = data[at : at + size]
             at += size
             self._unfinished_bytes += len(piece)
@@ -129,7 +131,9 @@ class ParsingConnection(HttpToolsProtocol):
         if not self.is_parsing or self._is_in_headers:
             return 0
         declared = next((value for name, value in self.headers if name == b"content-length"), b"")
-        return int(declared) - self._body_bytes if 0 < len(declared) < 20 else 0  # httptools has checked the digits
+        if not declared or len(declared) >= 20:  # a length with so many digits counts as unknown
+            return 0
+        return int(declared) - self._body_bytes  # httptools has checked the digits
 
     def _feed(self, data: bytes) -> None:
         """Pass data to the parser. The parser stops after the headers of a request with an Upgrade,
@@ -142,17 +146,12 @@ class ParsingConnection(HttpToolsProtocol):
             try:
                 self.parser.feed_data(data)
             except httptools.HttpParserUpgrade as upgrade:
-                data = self._head_without_upgrade() + data[upgrade.args[0] :]
-                # the old parser ignores everything after a last request
+                head_end = upgrade.args[0]
+                data = self._head_without_upgrade() + data[head_end:]
+                # The old parser would ignore all further data if this request asks to close the connection.
                 self.parser = httptools.HttpRequestParser(self)
             except httptools.HttpParserError:
-                is_ascii = data.partition(b"\r\n")[0].isascii()
-                why = (
-                    "this is not an HTTP/1.1 request"
-                    if is_ascii
-                    else "percent-encode what is not ASCII in the path and the query"
-                )
-                self.refuse(self._fault or malformed(why))
+                self.refuse(self._fault or _unparsable(data))
                 return
             else:
                 return
@@ -212,7 +211,8 @@ class ParsingConnection(HttpToolsProtocol):
         super().on_headers_complete()
         self._is_in_headers = False
         self._unfinished_bytes = 0
-        self.cycle.__class__ = Cycle  # the cycle's task has not started yet
+        # uvicorn has just created its own kind of cycle. Its task has not started, so the class can still be changed.
+        self.cycle.__class__ = Cycle
 
     def _read_target(self) -> None:
         """Use the host of a complete URL, as sent to proxies, instead of the header (RFC 9112
@@ -220,15 +220,15 @@ class ParsingConnection(HttpToolsProtocol):
         """
         if b"#" in self.url:
             self._stop(malformed("the path has a #", "in a key, write # as %23"))
-        scheme, found, rest = self.url.partition(b"://")
-        if not found or scheme.lower() not in {b"http", b"https"}:
+        scheme, separator, rest = self.url.partition(b"://")
+        if not separator or scheme.lower() not in {b"http", b"https"}:
             return
-        authority_end = min(at for at in (rest.find(b"/"), rest.find(b"?"), len(rest)) if at >= 0)
-        authority = rest[:authority_end]
-        path = rest[authority_end:]
-        self.url = path if path.startswith(b"/") else b"/" + path
+        authority = rest.partition(b"/")[0].partition(b"?")[0]  # it ends where the path or the query begins
+        path_and_query = rest[len(authority) :]
+        self.url = path_and_query if path_and_query.startswith(b"/") else b"/" + path_and_query
+        _user, _, host = authority.rpartition(b"@")
         self.headers[:] = [header for header in self.headers if header[0] != b"host"]
-        self.headers.append((b"host", authority.rpartition(b"@")[2]))
+        self.headers.append((b"host", host))
 
     def on_body(self, body: bytes) -> None:
         self._unfinished_bytes = 0
@@ -240,7 +240,7 @@ class ParsingConnection(HttpToolsProtocol):
 
     def on_message_complete(self) -> None:
         if self.parser.should_upgrade():
-            return
+            return  # `_feed` starts over
         self.begun = NEVER
         self.is_parsing = False
         self._unfinished_bytes = 0
@@ -308,15 +308,24 @@ class ParsingConnection(HttpToolsProtocol):
                 "code": problem.code,
             }
         )
-        lines = [(b"content-type", PROBLEM_JSON), (b"content-length", b"%d" % len(body)), (b"connection", b"close")]
+        own_headers = [(b"content-type", PROBLEM_JSON), (b"content-length", b"%d" % len(body)), (b"connection", b"close")]
         source = cast("StatusSource", self.config.app)
         source.count_refused(problem.status)
-        headers = (*self.server_state.default_headers, *source.standing(), *problem_headers(problem), *lines)
-        return STATUS_LINE[problem.status] + b"".join(b"%b: %b\r\n" % header for header in headers) + b"\r\n" + body
+        headers = (*self.server_state.default_headers, *source.standing(), *problem_headers(problem), *own_headers)
+        lines = b"".join(b"%b: %b\r\n" % header for header in headers)
+        return STATUS_LINE[problem.status] + lines + b"\r\n" + body
 
     def _send_last(self, reply: bytes) -> None:
         self.transport.write(reply)
         self.transport.close()
+
+
+def _unparsable(data: bytes) -> ProblemError:
+    """Return the problem for data that httptools has refused."""
+    first_line = data.partition(b"\r\n")[0]
+    if first_line.isascii():
+        return malformed("this is not an HTTP/1.1 request")
+    return malformed("percent-encode what is not ASCII in the path and the query")
 
 
 def _headers_too_large() -> ProblemError:

@@ -31,18 +31,20 @@ class Cycle(RequestResponseCycle):
             return
         start = self.start
         self.start = None
-        if start is not None:
-            if not message.get("more_body", False):
-                if self.flow.write_paused and not self.disconnected:
-                    await self.flow.drain()
-                self._send_whole(start, cast("bytes", message.get("body", b"")))
-                return
+        is_last_piece = not message.get("more_body", False)
+        if start is not None and is_last_piece:  # the whole body is in this message
+            if self.flow.write_paused and not self.disconnected:
+                await self.flow.drain()
+            self._send_whole(start, cast("bytes", message.get("body", b"")))
+            return
+
+        if start is not None:  # this is the first of several pieces
             if self.scope["http_version"] == "1.0":
                 # uvicorn sends a body without chunks only if it knows the length, so pretend to a huge one.
                 self.chunked_encoding = self.keep_alive = False
                 self.expected_content_length = sys.maxsize
             await super().send(start)
-        if self.expected_content_length and not message.get("more_body", False):
+        if is_last_piece and self.expected_content_length:
             # uvicorn checks that the last piece uses up the expected length, which may be the pretended one.
             self.expected_content_length = len(cast("bytes", message.get("body", b"")))
         await super().send(message)
