@@ -86,38 +86,58 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     Raises:
         CtlError: The operator has interrupted a fix.
     """
+    if session.flags.dry_run:
+        only_round = _diagnose(session, gather, [], polls_twice=True)
+        return _healing(only_round, only_round.due)
+
     fixes: list[Fix] = []
-    polls_twice = session.flags.dry_run
-    settling: Deadline | None = None  # the time left to wait for problems; None until a fix or a restart is seen
-    first_report: Report | None = None
+    first = _diagnose(session, gather, fixes, polls_twice=False)
+    # The quick diagnosis is enough to begin fixing, but only a full one may be the result.
+    latest = first if first.due else _diagnose(session, gather, fixes, polls_twice=True)
+    settling: Deadline | None = None  # the time left for problems to go away; None until a fix or a restart is seen
     while True:
-        session.deadline.restart()
-        facts = gather(polls_twice)
-        report = examine(facts)
-        if first_report is None:
-            first_report = report
-        due, stopped = _due(session, facts.now, report, fixes)
-        if session.flags.dry_run:
-            fixes += due
-            break
-        if due:
-            fix = due[0]
+        if latest.due:
+            fix = latest.due[0]
             fixes.append(fix)
             _carry_out(session, fix)
-            polls_twice = True
             settling = Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
-            continue
-        if not polls_twice:  # the quick first diagnosis has found nothing to fix, so make the full one
-            polls_twice = True
-            continue
-        # Nothing is left to fix. Wait only for problems that a restart or a fix may have caused, as these pass.
-        may_be_restart = _is_changing(facts) and bool(exit_code(facts, report))
-        if may_be_restart and settling is None:
-            settling = Deadline(_SETTLE_S)
-        may_pass = may_be_restart or _may_be_after_effect(report, first_report, fixes)
-        if not may_pass or settling is None or not settling.again():
-            break
-    return Healing(facts, report, fixes, list(dict.fromkeys(stopped)))
+        else:
+            # Nothing is left to fix. Wait only for transient problems, which a restart or a fix may have caused.
+            may_be_restart = _is_changing(latest.facts) and bool(exit_code(latest.facts, latest.report))
+            if may_be_restart and settling is None:
+                settling = Deadline(_SETTLE_S)
+            may_be_transient = may_be_restart or _may_be_after_effect(latest.report, first.report, fixes)
+            if not may_be_transient or not _pause(settling):
+                return _healing(latest, fixes)
+        latest = _diagnose(session, gather, fixes, polls_twice=True)
+
+
+class _Round(NamedTuple):
+    """One diagnosis, the fixes that may run after it, and the reasons why other fixes may not run."""
+
+    facts: DoctorInput
+    report: Report
+    due: list[Fix]
+    stopped: list[str]
+
+
+def _diagnose(session: Session, gather: Callable[[bool], DoctorInput], done: list[Fix], *, polls_twice: bool) -> _Round:
+    """Examine the cluster, with the whole `--timeout` again, and choose what to fix after the fixes that are `done`."""
+    session.deadline.restart()
+    facts = gather(polls_twice)
+    report = examine(facts)
+    due, stopped = _due(session, facts.now, report, done)
+    return _Round(facts, report, due, stopped)
+
+
+def _pause(settling: Deadline | None) -> bool:
+    """Wait a moment if there is time left for problems to go away, and return whether there was."""
+    return settling is not None and settling.again()
+
+
+def _healing(last_round: _Round, fixes: list[Fix]) -> Healing:
+    distinct_reasons = list(dict.fromkeys(last_round.stopped))
+    return Healing(last_round.facts, last_round.report, fixes, distinct_reasons)
 
 
 def _may_be_after_effect(report: Report, first_report: Report, fixes: list[Fix]) -> bool:
@@ -143,7 +163,8 @@ def _is_changing(facts: DoctorInput) -> bool:
 def _due(session: Session, observed: Observation, report: Report, done: list[Fix]) -> tuple[list[Fix], list[str]]:
     """Return the fixes that may run now, the worst finding first, and the reasons why other fixes may not run.
 
-    Only a dry run gets more than one fix, because a real run diagnoses the cluster again after each fix.
+    No fix is due if the cluster has no quorum, or if any finding was given up. Only a dry run gets more than one
+    fix, because a real run diagnoses the cluster again after each fix.
     """
     candidates, stopped = _untried_commands(report, done)
     if candidates and (observed.leader is None or not observed.quorum.reached):
@@ -202,13 +223,22 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command) -
         return f"the driver of node {node} cannot work without an operator"
     if not has_quorum_without(observed, node):
         return f"node {node} is not rebuilt, because the other voters are too few to accept writes meanwhile"
-    if _may_be_false_damage(observed, node):
-        reply = session.client.digests([node], None, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))[node]
-        if isinstance(reply, CtlError):
-            return f"it is unknown whether the difference on node {node} is damage: {reply.message}"
-        if hashes_own_snapshot(reply.program):
-            return f"node {node} is not rebuilt: {ENCODING_CAUSE}; upgrade raft_engine on it, and it serves again"
+    if why := _why_damage_is_doubtful(session, observed, node):
+        return why
     return why_too_soon(session, observed, node)
+
+
+def _why_damage_is_doubtful(session: Session, observed: Observation, node: int) -> str:
+    """Return why the damage that a node reports may be none, or "" if there is no reason to doubt it."""
+    if not _may_be_false_damage(observed, node):
+        return ""
+    wait_s = session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True)
+    reply = session.client.digests([node], None, wait_s=wait_s)[node]
+    if isinstance(reply, CtlError):
+        return f"it is unknown whether the difference on node {node} is damage: {reply.message}"
+    if hashes_own_snapshot(reply.program):
+        return f"node {node} is not rebuilt: {ENCODING_CAUSE}; upgrade raft_engine on it, and it serves again"
+    return ""
 
 
 def _may_be_false_damage(observed: Observation, node: int) -> bool:
@@ -228,10 +258,11 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
     from raftctl.runbook.etcd import driver, machine  # noqa: PLC0415 (it loads the runbooks)
 
     try:
-        name = driver.member_driver(session, node, None, wipes=True)
-        return machine.locate(session, machine.EtcdState(), node, name, session.etcd.place_of(node)).asks
+        driver_name = driver.member_driver(session, node, None, wipes=True)
+        located = machine.locate(session, machine.EtcdState(), node, driver_name, session.etcd.place_of(node))
     except CtlError:
         return False  # the plan of the rebuild reports the same error
+    return located.asks
 
 
 def _carry_out(session: Session, fix: Fix) -> None:
@@ -239,8 +270,8 @@ def _carry_out(session: Session, fix: Fix) -> None:
     finding = f"{_named(fix)}: {fix.evidence}"
     session.output.note(session.output.tone(printable(f"Fixing {finding}"), Tone.STRONG))
     session.output.note(Labelled("  with: ", fix.command))
-    reason = "; ".join(filter(None, (session.flags.reason, f"doctor --fix: {finding}")))[:_REASON_MAX]
-    nested, error = session.run_nested(fix.command, session.flags.but(reason=printable(reason), is_fix=True))
+    reason = _audit_reason(session.flags.reason, finding)
+    nested, error = session.run_nested(fix.command, session.flags.but(reason=reason, is_fix=True))
     session.output.acted |= nested.output.acted
     fix.exit_code = int(nested.exit_code if error is None else error.exit_code)
     fix.run = nested.changes.run or None
@@ -252,6 +283,14 @@ def _carry_out(session: Session, fix: Fix) -> None:
         if session.output.for_people:
             nested.show_error(error)
     session.output.note("")
+
+
+def _audit_reason(typed_reason: str | None, finding: str) -> str:
+    """Return the reason for a fix in the audit logs: the text of `--reason`, if there is one, and the finding."""
+    reason = f"doctor --fix: {finding}"
+    if typed_reason:
+        reason = f"{typed_reason}; {reason}"
+    return printable(reason[:_REASON_MAX])
 
 
 def _named(one: Diagnosis | Fix) -> str:
@@ -272,9 +311,10 @@ def healing_view(session: Session, healing: Healing) -> list[Part]:
     lines += [printable(f"Stopped: {why}.") for why in healing.stopped]
     planned = {fix.command for fix in healing.fixes if fix.exit_code is None}
     problems = [one for one in healing.report.found if one.severity is not Severity.INFO]
-    left = [one for one in problems if planned.isdisjoint(one.advice.commands)]
-    if left:
-        lines.append(printable(f"Left for you: {', '.join(dict.fromkeys(map(_named, left)))}."))
+    unfixed = [one for one in problems if planned.isdisjoint(one.advice.commands)]
+    if unfixed:
+        names = dict.fromkeys(_named(one) for one in unfixed)
+        lines.append(printable(f"Left for you: {', '.join(names)}."))
     elif not healing.fixes and exit_code(healing.facts, healing.report) is ExitCode.DONE:
         lines.append("Nothing needs a fix.")
     if session.flags.dry_run:

@@ -1,4 +1,8 @@
-"""backup restore on etcd: finds the snapshot, the members and their drivers for its runbook."""
+"""backup restore on etcd: finds the snapshot, the members and their drivers for its runbook.
+
+In this module, `pod_options` are the options of etcd in the manifest of this machine's static pod. They are empty if
+this machine has no such manifest.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,8 @@ from raftctl.runbook.runner import start
 from raftctl.session import Session, no_answer_error
 from raftctl.text import for_shell
 
-_PLAIN: Final = re.compile(r"\w[\w.:@%+/\[\]-]*")
+_SHELL_SAFE: Final = re.compile(r"\w[\w.:@%+/\[\]-]*")
+"""A name or a URL: word characters and the punctuation of URLs. It cannot begin with `-`, as an option does."""
 _NAME_EACH: Final = "name each member with --member NAME=PEER-URL,CLIENT-URL"
 _FORGETS_S: Final = 10.0
 """The time after which a follower has forgotten a leader that has just died."""
@@ -53,12 +58,7 @@ def restore_etcd(
 
     The list of members comes from the cluster or the context. The snapshot's list is used only if neither has one.
     """
-    entry = session.settings.context
-    if entry is None:
-        hint = Advice(
-            Command("context add", NAME, from_kubeadm=True), "or", Command("context add", NAME, engine="etcd", endpoint=URL)
-        )
-        raise CtlError("config", "a restore of etcd needs a context to store the members' node numbers", hint=hint)
+    entry = _required_context(session)
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
     observed = _observe(session, needs_survivor=snapshot is None)
@@ -66,10 +66,11 @@ def restore_etcd(
     numbering = _numbering(entry, listed)
     of_cluster = _members_of_cluster(session, observed, listed)
     manifest = own_manifest(manifest_of(session))
-    pod = {} if manifest is None else manifest.options  # the options of etcd in this machine's static pod
-    known = _only_complete(of_cluster or _numbered(numbering, _members_of_snapshot(session, snapshot, pod)))
+    pod_options = {} if manifest is None else manifest.options
+    recorded = of_cluster or _numbered(numbering, _members_of_snapshot(session, snapshot, pod_options))
+    known = _only_complete(recorded)
     typed = _numbered(numbering, _typed_members(named, known))
-    members = _members_to_restore(typed, known, pod)
+    members = _members_to_restore(typed, known, pod_options)
     params = EtcdRestoreParams(
         file=snapshot,
         members=members,
@@ -79,11 +80,21 @@ def restore_etcd(
         bump=bump,
         timeout_s=session.timeout_s,
         before=_before_move(members, known),
-        own_urls=None if of_cluster else _own_urls(session, typed.values(), pod),
-        quota_bytes=_quota(session, observed, pod),
+        own_urls=None if of_cluster else _own_urls(session, typed.values(), pod_options),
+        quota_bytes=_quota(session, observed, pod_options),
     )
     session.seen = observed
     start(session, EtcdRestore(params))
+
+
+def _required_context(session: Session) -> ContextEntry:
+    entry = session.settings.context
+    if entry is None:
+        hint = Advice(
+            Command("context add", NAME, from_kubeadm=True), "or", Command("context add", NAME, engine="etcd", endpoint=URL)
+        )
+        raise CtlError("config", "a restore of etcd needs a context to store the members' node numbers", hint=hint)
+    return entry
 
 
 def _observe(session: Session, *, needs_survivor: bool) -> Observation:
@@ -93,6 +104,7 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
         CtlError: The members refuse raftctl, or a survivor is needed and none answers.
     """
     observed = session.etcd.observe(full_timeout_for=ALL_NODES)
+    # A survivor may still name a leader that has just died. Poll until that no longer casts doubt on the lost quorum.
     again = poll(_FORGETS_S, every_s=0.5)
     while needs_survivor and observed.doubt_of_lost_quorum and again():
         observed = session.unless_cut_short(session.etcd.observe(full_timeout_for=ALL_NODES), observed)
@@ -111,8 +123,8 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
 def _members_of_cluster(session: Session, observed: Observation, listed: dict[int, Member]) -> dict[int, Member]:
     """Return the members that the cluster has listed, or that the context remembers.
 
-    The remembered members are used if there is no list. They complete the list if the answering members have
-    lost data, because the context then still describes the cluster as it was before the loss.
+    The cluster's list is enough, unless it is empty or the answering members have lost data. Then the remembered
+    members are added, because the context still describes the cluster as it was before.
     """
     if listed and not observed.went_back_from:
         return listed
@@ -131,11 +143,11 @@ def _only_complete(members: Mapping[int, Member]) -> dict[int, Member]:
 
 
 def _members_to_restore(
-    typed: Mapping[int, Member], known: Mapping[int, Member], pod: Mapping[str, str]
+    typed: Mapping[int, Member], known: Mapping[int, Member], pod_options: Mapping[str, str]
 ) -> dict[int, Member]:
     """Return the members of --member, or else the known voters."""
     chosen = typed or {number: member for number, member in known.items() if not member.is_learner}
-    members = {number: _as_in_pod(member, pod) for number, member in chosen.items()}
+    members = {number: _as_in_pod(member, pod_options) for number, member in chosen.items()}
     _check_members([*members.values()])
     return members
 
@@ -145,11 +157,15 @@ def _before_move(members: Mapping[int, Member], known: Mapping[int, Member]) -> 
     return {number: known[number] for number, member in members.items() if number in known and known[number] != member}
 
 
-def _own_urls(session: Session, typed: Iterable[Member], pod: Mapping[str, str]) -> list[str]:
-    """Return the URLs that belong to this cluster according to the command line, and the manifest or the context."""
+def _own_urls(session: Session, typed: Iterable[Member], pod_options: Mapping[str, str]) -> list[str]:
+    """Return the URLs that are known to belong to this cluster, if only the snapshot names the members.
+
+    These are the peer URLs of the command line and of the manifest. If the manifest has none, the endpoints take
+    their place.
+    """
     urls = [url for member in typed if _has_typed_urls(member) for url in member.peer_urls]
-    if "initial-advertise-peer-urls" in pod:
-        return [*urls, *pod["initial-advertise-peer-urls"].split(",")]
+    if "initial-advertise-peer-urls" in pod_options:
+        return [*urls, *pod_options["initial-advertise-peer-urls"].split(",")]
     return [*urls, *session.settings.endpoints]
 
 
@@ -158,27 +174,27 @@ def _has_typed_urls(member: Member) -> bool:
     return member.id < 0
 
 
-def _as_in_pod(member: Member, pod: Mapping[str, str]) -> Member:
+def _as_in_pod(member: Member, pod_options: Mapping[str, str]) -> Member:
     """Give this machine's member the peer URLs of its manifest, and return any other member unchanged.
 
     The member list may have a wrong peer URL, if an earlier restore used etcdutl's defaults.
     """
-    client_urls = pod.get("advertise-client-urls", "").split(",")
-    peer_urls = pod.get("initial-advertise-peer-urls")
-    is_own = member.name == pod.get("name") and any(url in client_urls for url in member.client_urls)
-    if not is_own or not peer_urls or _has_typed_urls(member):
+    client_urls = pod_options.get("advertise-client-urls", "").split(",")
+    peer_urls = pod_options.get("initial-advertise-peer-urls")
+    is_on_this_machine = member.name == pod_options.get("name") and any(url in client_urls for url in member.client_urls)
+    if not is_on_this_machine or not peer_urls or _has_typed_urls(member):
         return member
     return msgspec.structs.replace(member, peer_urls=tuple(peer_urls.split(",")))
 
 
-def _quota(session: Session, observed: Observation, pod: Mapping[str, str]) -> int:
+def _quota(session: Session, observed: Observation, pod_options: Mapping[str, str]) -> int:
     """Return the smallest quota that the members or the manifest name, or 0 if no quota is known."""
     found = ask_each(session.etcd.metrics, [status.node_id for status in observed.statuses]).values()
     quotas = [one.quota_bytes for one in found if isinstance(one, Metrics)]
-    of_manifest = pod.get("quota-backend-bytes", "")
+    of_manifest = pod_options.get("quota-backend-bytes", "")
     if of_manifest.isdecimal():
         quotas.append(int(of_manifest))
-    return min(filter(None, quotas), default=0)
+    return min((quota for quota in quotas if quota), default=0)
 
 
 def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
@@ -196,13 +212,16 @@ def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
                 f"{name} is not a snapshot of etcd",
                 hint=Advice("name a file that was written by", Command("snapshot save", FILE)),
             )
-        try:
+        try:  # a running etcd holds an exclusive lock on its database
             fcntl.flock(stream, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             raise usage(f"etcd is running on {name}", f"restore a copy: cp {for_shell(name)} FILE") from None
         size = path.stat().st_size
         with mmap.mmap(stream.fileno(), 0, access=mmap.ACCESS_READ) as database:
-            sha256 = verify(stream, name)[1] if has_hash(size) else hashlib.sha256(database).hexdigest()
+            if has_hash(size):
+                sha256 = verify(stream, name)[1]
+            else:  # a copy of a member's database has no checksum to verify
+                sha256 = hashlib.sha256(database).hexdigest()
             members = members_in(database)
     revision = etcdutl.revision_of(path)
     return SnapshotFile(
@@ -213,17 +232,19 @@ def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
 def _remembered(session: Session) -> dict[int, Member]:
     """Return the voters that the context has last seen."""
     settings = session.settings
-    known = recall(settings.context_name or "") if settings.endpoints_are_of_context else None
-    if known is None:
+    last_seen = recall(settings.context_name or "") if settings.endpoints_are_of_context else None
+    if last_seen is None:
         return {}
     members: dict[int, Member] = {}
-    for node, peer_urls in known.peers.items():
-        client_urls = tuple(url for url, owner in known.nodes.items() if owner == node)
+    for node, peer_urls in last_seen.peers.items():
+        client_urls = tuple(url for url, owner in last_seen.nodes.items() if owner == node)
         members[node] = Member(node, settings.node(node).member or "", peer_urls, client_urls)
     return members
 
 
-def _members_of_snapshot(session: Session, snapshot: SnapshotFile | None, pod: Mapping[str, str]) -> Iterator[Member]:
+def _members_of_snapshot(
+    session: Session, snapshot: SnapshotFile | None, pod_options: Mapping[str, str]
+) -> Iterator[Member]:
     """Yield the members of a snapshot, with missing names and client URLs filled in.
 
     etcd 3.5 keeps no client URLs and only some names in a snapshot. A missing client URL is built from the
@@ -238,8 +259,9 @@ def _members_of_snapshot(session: Session, snapshot: SnapshotFile | None, pod: M
         if not member.peer_urls:
             continue
         peer_url = member.peer_urls[0]
-        host = peer_url.partition("://")[2].rpartition(":")[0]
-        name_in_pod = pod.get("name") if pod.get("initial-advertise-peer-urls") == peer_url else None
+        peer_address = peer_url.partition("://")[2]
+        host = peer_address.rpartition(":")[0]
+        name_in_pod = pod_options.get("name") if pod_options.get("initial-advertise-peer-urls") == peer_url else None
         name = name_in_pod or member.name or host
         client_urls = member.client_urls or (f"{scheme}://{host}:{port}",)
         yield Member(member.id, name, member.peer_urls, client_urls, member.is_learner)
@@ -270,8 +292,8 @@ def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
         if (member := known.get(node_named(text, known))) is None:
             raise CtlError("not_found_here", f"--member {text}: there is no such member", hint=see("nodes"))
         return member
-    first, _, client_url = text.partition(",")
-    name, peer_url = parse_member(first)
+    name_and_peer, _, client_url = text.partition(",")
+    name, peer_url = parse_member(name_and_peer)
     if not client_url:
         raise usage(f"--member {text} has no client URL", "write NAME, or NAME=PEER-URL,CLIENT-URL")
     return Member(new_id, name, (peer_url,), (endpoint_url(client_url, "--member"),))
@@ -286,7 +308,7 @@ def _check_members(members: Sequence[Member]) -> None:
         raise usage("the members are not known", _NAME_EACH)
     words = [word for member in members for word in (member.name, *member.peer_urls, member.client_urls[0])]
     for word in words:
-        if _PLAIN.fullmatch(word) is None:
+        if _SHELL_SAFE.fullmatch(word) is None:
             raise usage(f"{word!r} cannot be the name or a URL of a member", _NAME_EACH)
         if words.count(word) > 1:
             raise usage(f"two members have {word}", "name each member once, with addresses of its own")

@@ -43,22 +43,29 @@ def history(
     logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
     _warn_of_missing_events(session, logs.found, begin)
-    is_complete = not session.output.warnings
-    lines = [log.items for log in logs.found.values()]
+    may_lack_events = bool(session.output.warnings)  # such as a warning of a missing or shortened log
+    lines_of_nodes = [log.items for log in logs.found.values()]
     nodes = sorted(logs.found)
-    are_times_doubtful = _warn_of_clocks(session, lines, nodes, begin)
-    if are_times_doubtful and since is not None:
-        is_complete = False
+    are_times_doubtful = _warn_of_clocks(session, lines_of_nodes, nodes, begin)
+    if are_times_doubtful and since is not None:  # --since may have left out an event whose time is wrong
+        may_lack_events = True
     kinds = kind or KINDS
-    events = [one for one in merged(lines) if one.at >= begin and one.kind in kinds]
-    if session.output.for_people and not session.output.wide:
-        events = _runs_folded(events)
-    if limit is None and since is None and session.output.for_people:
-        limit = _SHOWN
-    if limit is not None:
-        events = _latest(session, events, limit)
-    data = {"items": events, "nodes": nodes, "complete": is_complete}
+    matching = [one for one in merged(lines_of_nodes) if one.at >= begin and one.kind in kinds]
+    events = _shortened(session, matching, limit, has_since=since is not None)
+    data = {"items": events, "nodes": nodes, "complete": not may_lack_events}
     session.output.show("history", data, [_table(events)], items=events, names=[one.what for one in events])
+
+
+def _shortened(session: Session, events: list[Event], limit: int | None, *, has_since: bool) -> list[Event]:
+    """Return the events to show. A table folds runs unless it is wide, and has a default limit unless --since is given."""
+    for_people = session.output.for_people
+    if for_people and not session.output.wide:
+        events = _runs_folded(events)
+    if limit is not None:
+        return _latest(session, events, limit)
+    if for_people and not has_since:
+        return _latest(session, events, _SHOWN)
+    return events
 
 
 def _begin(since: str | None) -> str:

@@ -60,22 +60,28 @@ def put(
 def delete_one(session: Session, key: str, if_revision: int | None) -> None:
     """Carry out `kv delete KEY`."""
     _check_cluster_name(session)
+    # With --if-revision, a missing key is a failed condition, and not a deletion that is already done.
     is_needless = if_revision is None and read_key(session, typed_bytes(key)) is None
-    if session.flags.dry_run:
-        text = f"would delete {key}"
-        if is_needless:
-            text += ", but there is no such key"
-        else:
-            _check_write(session, key, if_revision)
-        session.output.show("plan", {"key": key, "changed": not is_needless}, [text], names=[key])
-        return
     if is_needless:
-        data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
-        session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
-        if key.endswith(("/", "*")) and (prefix := key.removesuffix("*")):
-            session.output.note(Advice("to delete all keys with this prefix", Command("kv delete", prefix=prefix)))
+        _show_nothing_to_delete(session, key)
+    elif session.flags.dry_run:
+        _check_write(session, key, if_revision)
+        session.output.show("plan", {"key": key, "changed": True}, [f"would delete {key}"], names=[key])
+    else:
+        _write(session, key, "deleted", partial(session.client.kv_delete, typed_bytes(key), revision=if_revision))
+
+
+def _show_nothing_to_delete(session: Session, key: str) -> None:
+    """Say that there is no such key, and advise `--prefix` if the key looks like one."""
+    if session.flags.dry_run:
+        text = f"would delete {key}, but there is no such key"
+        session.output.show("plan", {"key": key, "changed": False}, [text], names=[key])
         return
-    _write(session, key, "deleted", partial(session.client.kv_delete, typed_bytes(key), revision=if_revision))
+    data = {"key": key, "revision": None, "log_id": None, "changed": False, "observed": True}
+    session.output.show("kv-write", data, [f"nothing to delete: there is no key {printable(key)}"], names=[key])
+    prefix = key.removesuffix("*")
+    if prefix and key.endswith(("/", "*")):
+        session.output.note(Advice("to delete all keys with this prefix", Command("kv delete", prefix=prefix)))
 
 
 @timeout_means(_TRY_FOR_S)
@@ -116,24 +122,36 @@ def list_keys(
         number = count_keys(session, typed_bytes(prefix), consistency)
         session.output.show("kv-count", {"prefix": prefix, "count": number}, [str(number)], names=[number])
         return
-    is_names = session.settings.output is OutputFormat.NAME
-    ending: dict[str, object] = {"complete": True}  # the JSON fields after the items; read when the last page is shown
+    _show_keys(session, prefix, limit, consistency)
 
-    def shown() -> Iterator[Page]:
-        listed = 0
-        content = "keys" if is_names else "rows"
-        size = _ON_TERMINAL if sys.stdout.isatty() else None
+
+def _show_keys(session: Session, prefix: str, limit: int | None, consistency: str) -> None:
+    """Print the keys with a prefix, each page as soon as it is read."""
+    wants_only_names = session.settings.output is OutputFormat.NAME
+    is_complete = True
+
+    def pages_to_show() -> Iterator[Page]:
+        nonlocal is_complete
+        key_count = 0
+        content = "keys" if wants_only_names else "rows"
+        page_keys = _ON_TERMINAL if sys.stdout.isatty() else None
         for page in pages(
-            session, typed_bytes(prefix), content, limit=limit, page_keys=size, consistency=consistency, ahead=True
+            session, typed_bytes(prefix), content, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True
         ):
-            listed += len(page.rows or page.keys)
-            if listed == limit and page.next is not None:
-                ending["complete"] = False
+            key_count += len(page.rows or page.keys)
+            if key_count == limit and page.next is not None:
+                is_complete = False
                 session.output.warn(f"only the first {limit} keys are shown (--limit)")
-            yield Page(names=_texts(page.keys)) if is_names else _page(page.rows, for_people=session.output.for_people)
+            if wants_only_names:
+                yield Page(names=_texts(page.keys))
+            else:
+                yield _page(page.rows, for_people=session.output.for_people)
+
+    def fields_after_last_page() -> dict[str, object]:
+        return {"complete": is_complete}
 
     columns = [Column("KEY"), Column("REVISION", right=True), Column("VALUE")]
-    session.output.show_pages("kv-list", columns, shown(), lambda: ending)
+    session.output.show_pages("kv-list", columns, pages_to_show(), fields_after_last_page)
 
 
 def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page:
@@ -184,18 +202,23 @@ def _check_write(session: Session, key: str, if_revision: int | None, *, if_abse
     leader = session.observe().leader_id
     check_role(session, "write", [leader] if leader else [], f"change {printable(key)}")
     revision = None if found is None else found.revision
-    if (if_absent and found is not None) or (if_revision is not None and if_revision != revision):
+    fails_if_absent = if_absent and found is not None
+    fails_if_revision = if_revision is not None and if_revision != revision
+    if fails_if_absent or fails_if_revision:
         state = "does not exist" if found is None else f"is at revision {revision}"
         raise CtlError("precondition_failed", f"the key {printable(key)} {state}", unchanged=True)
 
 
 def _value(value: str | None, file: Path | None) -> bytes:
-    if (value is None) == (file is None):
+    """Return the bytes to write: the argument VALUE, standard input if VALUE is `-`, or the contents of `--file`."""
+    has_one_source = (value is None) != (file is None)
+    if not has_one_source:
         raise usage("give a value or --file", Command("kv put", KEY, Placeholder("VALUE")))
     if value is not None and value != STANDARD_INPUT:
         return typed_bytes(value)
     try:
-        return read_bytes(value or path_of(str(file), "--file", code="usage"), VALUE_BYTES_MAX)
+        source = STANDARD_INPUT if file is None else path_of(str(file), "--file", code="usage")
+        return read_bytes(source, VALUE_BYTES_MAX)
     except FileNotFoundError as error:
         raise CtlError("not_found_here", f"there is no file {file}") from error
     except OSError as error:

@@ -52,40 +52,40 @@ def delete(
     """
     if key is not None and prefix is None:
         delete_one(session, key, if_revision)
-        return
-    if key is not None or prefix is None or if_revision is not None:
+    elif prefix is not None and key is None and if_revision is None:
+        _delete_prefix(session, prefix)
+    else:
         raise usage("give either a key, with or without --if-revision, or --prefix", Command("kv delete", KEY))
-    _delete_prefix(session, prefix)
 
 
 class _Listing(NamedTuple):
     """The keys that have a prefix.
 
     Attributes:
-        doomed: The keys to delete.
-        own: The keys below raftctl/, which stay.
+        to_delete: The keys to delete.
+        reserved: The keys below raftctl/, which stay.
         seen_upto: A log index at which the listing began. A key with a higher revision was written after that.
     """
 
-    doomed: Keys
-    own: Keys
+    to_delete: Keys
+    reserved: Keys
     seen_upto: int
 
 
-def _plan_deletions(session: Session, prefix: str, observed: Observation, changes: Changes) -> _Listing:
+def _list_deletions(session: Session, prefix: str, observed: Observation, changes: Changes) -> _Listing:
     """List the keys that have a prefix, and add their deletions to `changes`."""
     seen_upto = 0 if observed.leader is None else index_of(observed.leader.committed)
-    doomed = Keys()
-    own = Keys()
+    to_delete = Keys()
+    reserved = Keys()
     for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
         if number == 0:
             seen_upto = max(seen_upto, page.applied)
         names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
         if len(names) < len(page.keys):
-            own.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
-        doomed.add(*names)
+            reserved.add(*(name for name in page.keys if name.startswith(OWN_PREFIX)))
+        to_delete.add(*names)
         changes.add_deletions(names)
-    return _Listing(doomed, own, seen_upto)
+    return _Listing(to_delete, reserved, seen_upto)
 
 
 def _delete_prefix(session: Session, prefix: str) -> None:
@@ -94,30 +94,39 @@ def _delete_prefix(session: Session, prefix: str) -> None:
     session.check_name(cluster)
     session.engine.stay_with_cluster()
     with closing(Changes()) as changes:
-        doomed, own, seen_upto = _plan_deletions(session, prefix, observed, changes)
-        if prefix and not (doomed.count or own.count):
+        listing = _list_deletions(session, prefix, observed, changes)
+        if prefix and not listing.to_delete.count and not listing.reserved.count:
             session.output.note(f"no key begins with {printable(prefix)}; a prefix is compared as it is, without wildcards")
-        measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
-        plan = Plan(
-            name="delete_prefix",
-            what=f"delete {counted(doomed.count, 'key')} in cluster {printable(cluster)}",
-            cluster=cluster,
-            tier=Effect(deleted=doomed.count).tier,
-            has_work=doomed.count > 0,
-            findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True)],
-            steps=_lines({"deleted": doomed, _LEFT_OUT: own}),
-            details={"prefix": prefix, "deleted": doomed.count, "keys": doomed.names},
-        )
-        if not approve(session, plan):
+        if not approve(session, _deletion_plan(cluster, prefix, listing)):
             return
         writer = _writer(session, prefix)
-        if doomed.count:
-            command = f"kv delete --prefix {for_shell(prefix)}: {counted(doomed.count, 'key')}"
-            writer.delete_prefix(typed_bytes(prefix), seen_upto, changes, command)
-        remarks = _lines({"left (created after the plan)": writer.created, _LEFT_OUT: own})
-        if gone := doomed.count - writer.deleted - writer.raced.count:
-            remarks.append(f"{counted(gone, 'key')} deleted by a client in the meantime")
-        _report(session, writer, "deleted", remarks, created=writer.created.names, created_count=writer.created.count)
+        if listing.to_delete.count:
+            command = f"kv delete --prefix {for_shell(prefix)}: {counted(listing.to_delete.count, 'key')}"
+            writer.delete_prefix(typed_bytes(prefix), listing.seen_upto, changes, command)
+        _report_deletion(session, writer, listing)
+
+
+def _deletion_plan(cluster: str, prefix: str, listing: _Listing) -> Plan:
+    to_delete = listing.to_delete
+    measured = "the prefix is not empty" if prefix else "the prefix is empty, so every key would be deleted"
+    return Plan(
+        name="delete_prefix",
+        what=f"delete {counted(to_delete.count, 'key')} in cluster {printable(cluster)}",
+        cluster=cluster,
+        tier=Effect(deleted=to_delete.count).tier,
+        has_work=to_delete.count > 0,
+        findings=[finding("not-all-keys", bool(prefix), measured, "a prefix", overridable=True)],
+        steps=_lines({"deleted": to_delete, _LEFT_OUT: listing.reserved}),
+        details={"prefix": prefix, "deleted": to_delete.count, "keys": to_delete.names},
+    )
+
+
+def _report_deletion(session: Session, writer: KeyWriter, listing: _Listing) -> None:
+    remarks = _lines({"left (created after the plan)": writer.created, _LEFT_OUT: listing.reserved})
+    deleted_by_clients = listing.to_delete.count - writer.deleted - writer.raced.count
+    if deleted_by_clients:
+        remarks.append(f"{counted(deleted_by_clients, 'key')} deleted by a client in the meantime")
+    _report(session, writer, "deleted", remarks, created=writer.created.names, created_count=writer.created.count)
 
 
 @_each_request
@@ -133,27 +142,44 @@ def export(
     """
     path = None if to is None or str(to) == "-" else path_of(str(to), "--to", code="usage")
     check_absent([path] if path else [], "name another file")
+    if path is None:
+        _export_without_file(session, prefix)
+        return
+    if session.flags.dry_run:
+        check_part_file(path)
+        data = _export(session, typed_bytes(prefix), _discard)
+    else:
+        data = _export_to_file(session, typed_bytes(prefix), path)
+    line = f"{_export_summary(session, data['keys'])} to {printable(str(path))}"
+    session.output.show("kv-export", {"file": str(path), **data}, [line], names=[path])
+
+
+def _export_without_file(session: Session, prefix: str) -> None:
+    """Export to standard output. The summary goes to standard error, so that it does not become part of the export."""
     output = session.output
 
     def print_lines(lines: bytes) -> None:
-        for part in lines.splitlines() if sys.stdout.isatty() else [lines]:
+        parts = lines.splitlines() if sys.stdout.isatty() else [lines]
+        for part in parts:
             output.raw(part)
 
     if session.flags.dry_run:
-        if path is not None:
-            check_part_file(path)
-        data = _export(session, typed_bytes(prefix), lambda _lines: None)
-    elif path is None:
-        data = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
+        data = _export(session, typed_bytes(prefix), _discard)
     else:
-        data = _export_to_file(session, typed_bytes(prefix), path)
-    line = f"{'would export' if session.flags.dry_run else 'exported:'} {counted(data['keys'], 'key')}"
-    if prefix and not data["keys"] and path is None:
+        data = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
+    if prefix and not data["keys"]:
         output.warn(f"no key begins with {printable(prefix)}; to write a file", Command("kv export", to=FILE))
-    if path is not None:
-        output.show("kv-export", {"file": str(path), **data}, [f"{line} to {printable(str(path))}"], names=[path])
-    elif not output.is_unread:
-        output.note(line)
+    if not output.is_unread:
+        output.note(_export_summary(session, data["keys"]))
+
+
+def _discard(_data: bytes) -> None:
+    """Take the lines of an export in a dry run."""
+
+
+def _export_summary(session: Session, key_count: int) -> str:
+    verb = "would export" if session.flags.dry_run else "exported:"
+    return f"{verb} {counted(key_count, 'key')}"
 
 
 def _export_to_file(session: Session, prefix: bytes, path: Path) -> dict[str, int]:
@@ -174,7 +200,7 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
 
     If nobody reads the output any more, the export ends early, and `consistent` is left out.
     """
-    before = _committed(session)
+    committed_before = _committed(session)
     total = count_keys(session, prefix)
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
@@ -187,7 +213,8 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
                 return {"keys": writer.count}
         writer.finish()
         bar.finish()
-    is_consistent = page_count == 1 or (before is not None and before == _committed(session))
+    # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
+    is_consistent = page_count == 1 or (committed_before is not None and committed_before == _committed(session))
     if not is_consistent:
         session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
     return {"keys": writer.count, "consistent": is_consistent}
@@ -210,29 +237,14 @@ def import_keys(
     The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
     A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.
     """
-    added = Keys()
-    replaced = Keys()
-    kept = Keys()
-    own = Keys()
-    completeness = Completeness()
+    completeness = Completeness()  # `read_sorted` fills it in while the rows are read
     with opened(file) as (stream, name), closing(Changes()) as changes:
-        for key, value, present in _with_present(session, read_sorted(stream, name, completeness)):
-            if key.startswith(OWN_PREFIX):
-                own.add(key)
-            elif present is None:
-                added.add(key)
-                changes.add(Change(key, value, None))
-            else:
-                present_value, revision = present
-                if missing or present_value == value:
-                    kept.add(key)
-                else:
-                    replaced.add(key)
-                    changes.add(Change(key, value, revision))
+        rows = read_sorted(stream, name, completeness)
+        added, replaced, kept, reserved = _compare_with_cluster(session, rows, changes, only_missing=missing)
         session.deadline.restart()
         cluster = session.observe_with_leader().cluster
         replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
-        remarks = _lines({"left unchanged": kept, _LEFT_OUT: own})
+        remarks = _lines({"left unchanged": kept, _LEFT_OUT: reserved})
         plan = Plan(
             name="import_keys",
             what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",
@@ -247,6 +259,44 @@ def import_keys(
             writer = _writer(session)
             writer.apply(changes, f"kv import: {counted(changes.count, 'key')}", "written")
             _report(session, writer, "written", remarks)
+
+
+class _Comparison(NamedTuple):
+    """The keys of an import, by what happens to them.
+
+    Attributes:
+        added: The keys that the cluster does not have.
+        replaced: The keys that get another value.
+        kept: The keys that already have the value, or that `--missing` leaves alone.
+        reserved: The keys below raftctl/, which are not imported.
+    """
+
+    added: Keys
+    replaced: Keys
+    kept: Keys
+    reserved: Keys
+
+
+def _compare_with_cluster(
+    session: Session, rows: Iterable[tuple[bytes, bytes]], changes: Changes, *, only_missing: bool
+) -> _Comparison:
+    """Compare sorted keys and values with those of the cluster, and add the necessary writes to `changes`."""
+    keys = _Comparison(added=Keys(), replaced=Keys(), kept=Keys(), reserved=Keys())
+    for key, value, present in _with_present(session, rows):
+        if key.startswith(OWN_PREFIX):
+            keys.reserved.add(key)
+            continue
+        if present is None:
+            keys.added.add(key)
+            changes.add(Change(key, value, None))
+            continue
+        present_value, revision = present
+        if only_missing or present_value == value:
+            keys.kept.add(key)
+        else:
+            keys.replaced.add(key)
+            changes.add(Change(key, value, revision))
+    return keys
 
 
 def _whole_export(session: Session, completeness: Completeness, name: str) -> Finding:
@@ -282,8 +332,9 @@ def _with_present(
         yield key, value, present.get(key)
 
 
-def _lines(keys: dict[str, Keys]) -> list[str]:
-    return [some.line(what) for what, some in keys.items() if some.count]
+def _lines(keys_by_label: dict[str, Keys]) -> list[str]:
+    """Return a line for each group of keys that is not empty."""
+    return [keys.line(label) for label, keys in keys_by_label.items() if keys.count]
 
 
 def _writer(session: Session, prefix: str = "") -> KeyWriter:
@@ -293,12 +344,13 @@ def _writer(session: Session, prefix: str = "") -> KeyWriter:
     return KeyWriter(session)
 
 
-def _report(session: Session, writer: KeyWriter, done: str, remarks: list[str], **fields: object) -> None:
+def _report(session: Session, writer: KeyWriter, verb: str, remarks: list[str], **fields: object) -> None:
+    """Print the result, and set the exit code. `verb` is "written" or "deleted", and `fields` are added to the JSON."""
     raced = writer.raced
     count = writer.written + writer.deleted
     if raced.count:
         session.exit_code = ExitCode.DEGRADED
     skipped = _lines({"skipped (changed by a client in the meantime)": raced})
-    view = [f"{done}: {counted(count, 'key')}", *(f"  {line}" for line in skipped + remarks)]
-    data = {done: count, "skipped": raced.names, "skipped_count": raced.count, "changed": count > 0, **fields}
-    session.output.show(f"kv-{done}", data, list(map(session.output.prose, view)), names=[count])
+    view = [f"{verb}: {counted(count, 'key')}", *(f"  {line}" for line in skipped + remarks)]
+    data = {verb: count, "skipped": raced.names, "skipped_count": raced.count, "changed": count > 0, **fields}
+    session.output.show(f"kv-{verb}", data, list(map(session.output.prose, view)), names=[count])

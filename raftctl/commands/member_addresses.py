@@ -40,11 +40,11 @@ def _parse(text: str) -> _Named:
     Raises:
         CtlError: `usage` if the text has none of these forms.
     """
-    before, equals, addresses = (part.strip() for part in text.partition("="))
-    with suppress(CtlError):
+    id_or_host, equals, addresses = (part.strip() for part in text.partition("="))
+    with suppress(CtlError):  # an invalid host or URL gets the general error below
         if not equals:
-            return _Named(_with_port(before))
-        if (node := id_in(before)) and (named := _with_id(node, addresses)):
+            return _Named(_with_port(id_or_host))
+        if (node := id_in(id_or_host)) and (named := _with_id(node, addresses)):
             return named
     hint = "write the node's host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
     raise usage(f"{text!r} is not the address of a node", hint)
@@ -129,14 +129,20 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
 
     # Everything was typed, so the node need not answer.
     answer = client.statuses_at([asked_url])[asked_url]
-    if isinstance(answer, NodeStatus) and answer.node_id != named.node:
-        session.output.warn(f"node {answer.node_id} answers at {asked_url}, not node {named.node}")
-    elif isinstance(answer, CtlError) and _is_not_trusted(answer):
-        session.output.warn(answer.message, answer.hint)
-    if typed_url != asked_url and _requires_tls(session, answer):
+    _warn_of_wrong_answer(session, answer, asked_url, named.node)
+    was_typed_without_tls = typed_url != asked_url
+    if was_typed_without_tls and _requires_tls(session, answer):
         session.output.note(f"TLS is required, so node {named.node} gets the URL {asked_url}")
         return named.node, Address(named.raft, asked_url)
     return named.node, Address(named.raft, typed_url)
+
+
+def _warn_of_wrong_answer(session: Session, answer: NodeStatus | CtlError, url: str, typed_id: int) -> None:
+    """Warn if another node answers at `url`, or a node whose certificate is not trusted. Silence is no reason."""
+    if isinstance(answer, NodeStatus) and answer.node_id != typed_id:
+        session.output.warn(f"node {answer.node_id} answers at {url}, not node {typed_id}")
+    elif isinstance(answer, CtlError) and _is_not_trusted(answer):
+        session.output.warn(answer.message, answer.hint)
 
 
 def _ask_for_addresses(session: Session, client: HttpClusterClient, url: str, typed_id: int | None) -> tuple[int, Address]:

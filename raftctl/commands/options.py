@@ -117,10 +117,12 @@ def _common_parameter(declared: Any) -> inspect.Parameter:
     """Return the parameter for a common option, with the type of its field in `Flags`."""
     field = declared.default.removeprefix("--").replace("-", "_")  # `default` holds the first name
     name = "tls_key" if field == "key" else field  # some commands have an argument `key`
-    kind: Any = list[str] | None if _FLAG_TYPES[field] == Sequence[str] else _FLAG_TYPES[field]
+    kind: Any = _FLAG_TYPES[field]
+    if kind == Sequence[str]:  # Typer needs a list for a repeatable option
+        kind = list[str] | None
     default = False if kind is bool else None
     declared.rich_help_panel = GLOBAL_PANEL
-    declared.readable = False
+    declared.readable = False  # switches off Typer's check of files
     return _parameter(name, Annotated[kind, declared], default)
 
 
@@ -153,24 +155,34 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
 
     def command(typer_context: typer.Context, **options: Any) -> None:
         common_values = {name: options.pop(name) for name in COMMON_NAMES}
-        run: Invocation = typer_context.find_root().obj
-        run.begin(_flags(**common_values))
+        invocation: Invocation = typer_context.find_root().obj
+        invocation.begin(_flags(**common_values))
+        # The other form is the default of the declared parameter, so the two differ only if both were typed.
         node_in_other_form = options.pop(_OTHER_FORM, None)
         if node_in_other_form and node_in_other_form != options[node_parameters[0].name]:
             raise usage("the node is named twice", "give it either as NODE or with --node")
         if typer_context.invoked_subcommand is None:
-            run.session.changes.typed = _as_typed(typer_context, path, options, run.session.flags)
-            run.call(path, function, options)
+            invocation.session.changes.typed = _as_typed(typer_context, path, options, invocation.session.flags)
+            invocation.call(path, function, options)
         else:
             _refuse_group_options(typer_context, path, options)
 
     command.__dict__["raftctl_function"] = function
-    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
-    if len(node_parameters) == 1:
-        may_be_argument = not subcommands(path) and not any(map(_is_argument, own))
-        own += _other_form(node_parameters[0], may_be_argument=may_be_argument)
+    own = _own_parameters(path, parameters, node_parameters)
     common = [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON]
     return _with_signature(command, [_CONTEXT, *own, *common], function)
+
+
+def _own_parameters(
+    path: str, parameters: Sequence[inspect.Parameter], node_parameters: Sequence[inspect.Parameter]
+) -> list[inspect.Parameter]:
+    """Return a command's own parameters for Typer. If exactly one names a node, its other form is added."""
+    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
+    if len(node_parameters) != 1:
+        return own
+    # An added argument NODE could not be told from a subcommand, or from another argument.
+    may_be_argument = not subcommands(path) and not any(map(_is_argument, own))
+    return [*own, *_other_form(node_parameters[0], may_be_argument=may_be_argument)]
 
 
 def _refuse_group_options(ctx: typer.Context, path: str, options: Mapping[str, Any]) -> None:
@@ -194,18 +206,19 @@ def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: F
     """
     arguments = []
     options: dict[str, Any] = {}
-    for one in ctx.command.params:
-        name = one.name or ""
+    for parameter in ctx.command.params:
+        name = parameter.name or ""
         is_default = str(ctx.get_parameter_source(name)).endswith("DEFAULT")
-        if name not in values or is_default or "--set" in one.opts:
+        if name not in values or is_default or "--set" in parameter.opts:
             continue
         value = list(values[name]) if isinstance(values[name], list | tuple) else values[name]
-        if one.param_type_name == "argument":
+        if parameter.param_type_name == "argument":
             arguments += value if isinstance(value, list) else [value]
         elif value is False:  # a negative flag, such as --no-pre-vote
-            options[(one.secondary_opts or one.opts)[0].lstrip("-")] = True
+            negative_names = parameter.secondary_opts or parameter.opts
+            options[negative_names[0].lstrip("-")] = True
         else:
-            options[one.opts[0].lstrip("-")] = value
+            options[parameter.opts[0].lstrip("-")] = value
     command = Command(path, *arguments, **options, override=[*flags.override])
     return without_passwords(" ".join(map(quoted, command.argv[1:])))
 
@@ -231,7 +244,7 @@ def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspe
         return value
 
     kind = node.annotation.__origin__
-    is_list = list in {typing.get_origin(one) for one in (kind, *typing.get_args(kind))}
+    is_list = any(typing.get_origin(one) is list for one in _with_inner_types(kind))
     settings: dict[str, Any] = {"hidden": True, "is_eager": True, "callback": as_default, "autocompletion": complete_nodes}
     if _is_argument(node):
         form = typer.Option(NODE_OPTION, **settings)
@@ -260,15 +273,21 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     declared = copy.copy(metadata[0])
     declared.readable = False  # switches off Typer's check of files
     # An option with another name, such as --to, also accepts --node. `default` holds the option's first name.
-    if _names_node(declared) and not _is_argument(parameter) and declared.default != NODE_OPTION:
+    is_node_option = _names_node(declared) and not _is_argument(parameter)
+    if is_node_option and declared.default != NODE_OPTION:
         declared.param_decls = (*declared.param_decls, NODE_OPTION)
-    if int in {kind, *typing.get_args(kind)}:
-        if _names_node(declared):
-            declared.parser = TypedNode
-            declared.min = None
-        elif declared.parser is None:
-            declared.parser = functools.partial(parse_number, least=declared.min, most=declared.max)
+    takes_integers = int in _with_inner_types(kind)
+    if takes_integers and _names_node(declared):
+        declared.parser = TypedNode
+        declared.min = None
+    elif takes_integers and declared.parser is None:
+        declared.parser = functools.partial(parse_number, least=declared.min, most=declared.max)
     return parameter.replace(annotation=Annotated[kind, declared])
+
+
+def _with_inner_types(kind: Any) -> tuple[Any, ...]:
+    """Return a type and the types directly inside it, such as `int` in `int | None` or in `list[int]`."""
+    return (kind, *typing.get_args(kind))
 
 
 def _with_signature(

@@ -32,7 +32,7 @@ def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
     columns = [Column("NODE", right=True), Column("NAME"), Column("SIZE", right=True), Column("REASON", spare=1)]
     rows = [[str(node_id), one.name, human_bytes(one.size_bytes), one.reason] for node_id, one in directories]
     view: list[Table | str] = [Table(columns, rows)] if rows else ["No retired data."]
-    view += [session.output.prose(_kept(node_id, one)) for node_id, one in directories if one.kept]
+    view += [session.output.prose(line) for line in _kept_lines(directories)]
     items = _items(directories)
     session.output.show_items("retired", items, view, names=[one.name for _, one in directories])
 
@@ -53,14 +53,11 @@ def remove(
     observed = session.observe_with_leader()
     directories, have_all_answered = _list_directories(session, observed, node)
     chosen = _chosen(directories, names or [])
-    if names:  # data that is still needed is refused if it was named
-        kept = [_kept(node_id, one) for node_id, one in chosen if one.kept]
-        objections = kept
-    else:  # such data is not chosen, and is only mentioned
-        kept = [_kept(node_id, one) for node_id, one in directories if one.kept]
-        objections = []
+    # Data that is still needed makes the command fail if it was named. Without names, it is only mentioned.
+    kept_lines = _kept_lines(chosen if names else directories)
+    objections = kept_lines if names else []
     rules = [*_rules(session, observed), _not_needed(objections)]
-    plan = _plan(observed.cluster, chosen, kept, rules)
+    plan = _plan(observed.cluster, chosen, kept_lines, rules)
     if not approve(session, plan):
         return
     session.changes.check_with = Command("retired list")
@@ -68,7 +65,7 @@ def remove(
         session.deadline.restart()
         session.engine.remove_retired(node_id, cluster=observed.cluster, retired=one.name)
         session.output.note(f"node {node_id}: {printable(one.name)} deleted")
-    view = [f"deleted: {_amount(chosen)}" if chosen else "nothing to delete", *map(session.output.prose, kept)]
+    view = [f"deleted: {_amount(chosen)}" if chosen else "nothing to delete", *map(session.output.prose, kept_lines)]
     session.output.show("retired-removed", plan.details, view, names=[one.name for _, one in chosen])
     if not have_all_answered:
         session.exit_code = ExitCode.DEGRADED
@@ -83,7 +80,7 @@ def _chosen(directories: _Directories, names: list[str]) -> _Directories:
     return [(node_id, one) for node_id, one in directories if one.name in names]
 
 
-def _plan(cluster: str, chosen: _Directories, kept: list[str], rules: list[Finding]) -> Plan:
+def _plan(cluster: str, chosen: _Directories, kept_lines: list[str], rules: list[Finding]) -> Plan:
     return Plan(
         name="remove_retired",
         what=f"delete {_amount(chosen)} in cluster {printable(cluster)}",
@@ -91,7 +88,7 @@ def _plan(cluster: str, chosen: _Directories, kept: list[str], rules: list[Findi
         tier=Effect(deleted=len(chosen)).tier,
         has_work=bool(chosen),
         findings=rules if chosen else (),
-        steps=[*(f"node {node_id}: delete {printable(one.name)}" for node_id, one in chosen), *kept],
+        steps=[*(f"node {node_id}: delete {printable(one.name)}" for node_id, one in chosen), *kept_lines],
         details={"items": _items(chosen)},
     )
 
@@ -127,8 +124,15 @@ def _no_unfinished_run(session: Session, observed: Observation) -> Finding:
         lock = read_lock(session.client)  # an expired lock counts too, because its run may be resumed
     except CtlError as error:
         return unknown("no-run", error.message, "no unfinished run")
-    run = lock.holder.run if lock is not None and not is_over(lock.holder.run) else open_run(session, observed)
-    hint = lock.advice() if lock is not None and lock.left_s > 0 else Advice("finish the run first", see("doctor"))
+    run: str | None
+    if lock is not None and not is_over(lock.holder.run):
+        run = lock.holder.run
+    else:
+        run = open_run(session, observed)
+    if lock is not None and lock.left_s > 0:
+        hint = lock.advice()
+    else:
+        hint = Advice("finish the run first", see("doctor"))
     measured = f"run {printable(run)} has not finished" if run else "there is none"
     return finding("no-run", run is None, measured, "no unfinished run", hint=hint)
 
@@ -146,8 +150,9 @@ def _list_directories(session: Session, observed: Observation, node: int | None)
     return [(node_id, one) for node_id, reply in reports.found.items() for one in reply.items], not reports.missing
 
 
-def _kept(node: int, one: Retired) -> str:
-    return printable(f"node {node}: {one.name} is kept: {one.kept}")
+def _kept_lines(directories: _Directories) -> list[str]:
+    """Return a line for each directory that is still needed. `Retired.kept` is the reason."""
+    return [printable(f"node {node_id}: {one.name} is kept: {one.kept}") for node_id, one in directories if one.kept]
 
 
 def _items(directories: _Directories) -> list[dict[str, object]]:

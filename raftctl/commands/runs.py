@@ -8,6 +8,7 @@ or has lost the directory that the run was working on.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Annotated, Final
@@ -108,9 +109,6 @@ def show(session: Session, run: RunArgument) -> None:
         session.output.warn(f"line {journal.broken_at} of {journal.path} or an earlier line was changed")
     if journal.torn_bytes:
         session.output.warn(f"the last line of {journal.path} is incomplete: raftctl exited while writing it")
-    rows = [
-        [str(record["at"]), str(record["event"]), str(record.get("step", "")), _what(record)] for record in journal.records
-    ]
     data = {
         "run": journal.run_id,
         "outcome": journal.outcome,
@@ -121,21 +119,27 @@ def show(session: Session, run: RunArgument) -> None:
         "next": journal.next_commands,
         "records": list(journal.records),
     }
+    view = _journal_view(journal, receipt)
+    session.output.show("run", data, view, items=list(journal.records), names=[journal.run_id])
+
+
+def _journal_view(journal: RunFile, receipt: Mapping[str, object] | None) -> list[Part]:
+    """Return a headline, the records, whether they are intact, and the commands that can follow."""
     began = journal.began
     of_node = "" if began.node is None else f" of node {began.node}"
-    head = f"{journal.run_id}: {began.command}{of_node}, cluster {began.cluster}: {journal.outcome}"
+    headline = f"{journal.run_id}: {began.command}{of_node}, cluster {began.cluster}: {journal.outcome}"
+    rows = [
+        [str(record["at"]), str(record["event"]), str(record.get("step", "")), _what(record)] for record in journal.records
+    ]
     table = Table([Column(title) for title in ("AT", "EVENT", "STEP", "WHAT")], rows)
-    end = (
-        f"The journal is intact. Its last digest is {journal.head}."
-        if journal.broken_at is None
-        else "The journal was CHANGED."
-    )
+    if journal.broken_at is None:
+        integrity = f"The journal is intact. Its last digest is {journal.head}."
+    else:
+        integrity = "The journal was CHANGED."
     if receipt is not None and receipt["matches"]:
-        end += f" The receipt {receipt['path']} matches it."
-    lines: list[Part] = [end, *(Labelled("next: ", command) for command in journal.next_commands)]
-    session.output.show(
-        "run", data, [printable(head), "", table, "", *lines], items=list(journal.records), names=[journal.run_id]
-    )
+        integrity += f" The receipt {receipt['path']} matches it."
+    next_steps = [Labelled("next: ", command) for command in journal.next_commands]
+    return [printable(headline), "", table, "", integrity, *next_steps]
 
 
 def _what(record: Record) -> str:
@@ -165,19 +169,26 @@ def export(
     journal = find_run(run)
     journal.check_intact()
     data = journal.path.read_bytes()[: journal.whole_bytes]
-    to = None if to is None or str(to) == STANDARD_INPUT else path_of(str(to), "--to", code="usage")
-    if to is not None:
-        with os_errors_as("config", f"{to} cannot be written"):
-            if session.flags.dry_run:
-                check_writable(to)
-            else:
-                write_durably(to, data)
+    path = None if to is None or str(to) == STANDARD_INPUT else path_of(str(to), "--to", code="usage")
+    if path is not None:
+        _write_export(path, data, dry_run=session.flags.dry_run)
     if session.flags.dry_run:
-        _show_export_plan(session, journal, len(data), to)
-        return
-    if to is None and session.settings.output is OutputFormat.TABLE:
+        _show_export_plan(session, journal, len(data), path)
+    elif path is None and session.settings.output is OutputFormat.TABLE:
         session.output.raw(data)
-        return
+    else:
+        _show_export(session, journal, data, path)
+
+
+def _write_export(path: Path, data: bytes, *, dry_run: bool) -> None:
+    with os_errors_as("config", f"{path} cannot be written"):
+        if dry_run:
+            check_writable(path)
+        else:
+            write_durably(path, data)
+
+
+def _show_export(session: Session, journal: RunFile, data: bytes, to: Path | None) -> None:
     digest = hashlib.sha256(data).hexdigest()
     fields = {
         "run": journal.run_id,
@@ -204,30 +215,38 @@ def _show_export_plan(session: Session, journal: RunFile, size: int, to: Path | 
     session.output.show("plan", fields | {"changed": to is not None}, view, names=[journal.run_id])
 
 
-def _path(run: str) -> Path:
-    return path_of(run, "RUN", code="usage")
-
-
 def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
     with reporting(session):
-        if "/" not in run and not run.endswith(".jsonl"):  # a run of this machine, not a journal file
-            file = find_run(run)
-        elif session.flags.dry_run:
-            file = read_copy(_path(run))
-        else:
-            file = find_run(import_journal(_path(run), lambda copy: _confirm_foreign(session, copy)))
-    run_session = _session_of_run(session, file)
+        journal = _journal_to_continue(session, run)
+    run_session = _session_of_run(session, journal)
+    # Only a session that was opened for this run is closed here.
     with nullcontext() if run_session is session else closing(run_session):
         if session.flags.dry_run:
-            with reporting(run_session):
-                file.check_intact()
-                run_session.changes.run = file.run_id
-                runner.rehearse(run_session, file, undo=undo)
+            _rehearse(run_session, journal, undo=undo)
         elif undo:
-            runner.abort(run_session, file.run_id)
+            runner.abort(run_session, journal.run_id)
         else:
-            runner.resume(run_session, file.run_id)
+            runner.resume(run_session, journal.run_id)
         session.exit_code = run_session.exit_code
+
+
+def _journal_to_continue(session: Session, run: str) -> RunFile:
+    """Return the journal that `RUN|FILE` names. A file is imported after confirmation, but only read in a dry run."""
+    is_file = "/" in run or run.endswith(".jsonl")
+    if not is_file:
+        return find_run(run)
+    path = path_of(run, "RUN", code="usage")
+    if session.flags.dry_run:
+        return read_copy(path)
+    run_id = import_journal(path, lambda copy: _confirm_foreign(session, copy))
+    return find_run(run_id)
+
+
+def _rehearse(session: Session, journal: RunFile, *, undo: bool) -> None:
+    with reporting(session):
+        journal.check_intact()
+        session.changes.run = journal.run_id
+        runner.rehearse(session, journal, undo=undo)
 
 
 def _confirm_foreign(session: Session, copy: RunFile) -> None:

@@ -28,6 +28,7 @@ from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
 from raftctl.views import cluster
 
 _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
+"""Moves the cursor to the top left, and clears the screen and the scrollback."""
 
 
 def status(
@@ -39,20 +40,29 @@ def status(
     """Show every node, its log position and its problems."""
     if all_contexts:
         _show_all(session, repeats=watch)
-        return
-    if not watch:
-        observed = session.client.observe()
-        _show_status(session, observed)
-        if not observed.statuses:
-            raise naming_unfinished(no_answer_error(observed), open_runs(session, observed))
-        return
+    elif watch:
+        _start_watching(session, interval)
+    else:
+        _show_once(session)
+
+
+def _show_once(session: Session) -> None:
+    observed = session.client.observe()
+    _show_status(session, observed)
+    if not observed.statuses:
+        raise naming_unfinished(no_answer_error(observed), open_runs(session, observed))
+
+
+def _start_watching(session: Session, interval: str) -> None:
+    """Check the options of `--watch`, and watch. Without `--timeout`, there is no time limit."""
     if session.settings.output is OutputFormat.JSON:
         raise usage(
             "-o json writes one document, but --watch writes many", "use -o jsonl, which writes one document per line"
         )
     every_s = parse_duration(interval, "--interval")
-    limit = session.flags.timeout
-    _watch(session, every_s, math.inf if limit is None else parse_duration(limit, "--timeout", may_be_zero=True))
+    timeout = session.flags.timeout
+    limit_s = math.inf if timeout is None else parse_duration(timeout, "--timeout", may_be_zero=True)
+    _watch(session, every_s, limit_s)
 
 
 def _watch(session: Session, every_s: float, limit_s: float) -> None:
@@ -98,8 +108,8 @@ def _show_status(session: Session, observed: Observation) -> None:
     # As JSON lines, a poll is one item. If no node answers, each node is an item, with its error.
     items = [data] if observed.statuses else data["nodes"]
     output.show("status", data, view, items=items, names=cluster.node_names(observed))
-    is_planned = run is not None and run.running
-    if observed.statuses and not is_planned and health_of(observed).condition is not Condition.OK:
+    is_run_active = run is not None and run.running  # a run may degrade the cluster on purpose
+    if observed.statuses and not is_run_active and health_of(observed).condition is not Condition.OK:
         output.note(Advice("to find the cause and its fix", Command("doctor")))
 
 
@@ -127,10 +137,7 @@ def health(
         return
     observed, verdict = _judge(session)
     while wait and verdict.condition is not Condition.OK and session.deadline.again(every_s=0.2):
-        polled = session.unless_cut_short(session.client.observe(), observed)
-        if polled is not observed:
-            observed = polled
-            verdict = health_of(polled, *_backup_check(session, polled))
+        observed, verdict = _judge_again(session, observed, verdict)
     _show_health(session, observed, verdict)
     session.exit_code = EXIT_OF[verdict.condition]
     if wait and verdict.condition is not Condition.OK:
@@ -174,6 +181,15 @@ def _show_all(session: Session, *, repeats: bool) -> None:
 
 def _judge(session: Session) -> tuple[Observation, Health]:
     observed = session.client.observe()
+    return observed, health_of(observed, *_backup_check(session, observed))
+
+
+def _judge_again(session: Session, previous: Observation, previous_verdict: Health) -> tuple[Observation, Health]:
+    """Return a new poll and its verdict, or the previous ones if the deadline has cut the new poll short."""
+    observed = session.unless_cut_short(session.client.observe(), previous)
+    was_cut_short = observed is previous
+    if was_cut_short:
+        return previous, previous_verdict
     return observed, health_of(observed, *_backup_check(session, observed))
 
 

@@ -10,9 +10,9 @@ import io
 import sys
 import tarfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 from raftctl import __version__
 from raftctl.actions.node_reports import Reports
@@ -55,8 +55,7 @@ def support_bundle(
     check_absent([] if is_piped else [path], _OTHER_NAME)
     session.warns_of_credentials = False  # the diagnosis in the archive reports these problems
     observed = session.client.observe()
-    missing: list[str] = []
-    parts = dict(_parts(session, observed, missing))
+    parts, missing = _collect(session, observed)
     nodes = [status.node_id for status in observed.statuses]
     manifest = {"raftctl": __version__, "taken_at": now(), "nodes": nodes, "files": sorted(parts), "missing": missing}
     archive = _archive(folder, {"manifest.json": manifest, **parts})
@@ -102,30 +101,45 @@ def _silent_nodes(observed: Observation) -> list[str]:
     return Reports(observed, "report", lambda _nodes: {}).missing
 
 
-def _parts(session: Session, observed: Observation, missing: list[str]) -> Iterator[tuple[str, object]]:
-    """Yield the name and content of each file, and add a sentence to `missing` for every gap."""
-    yield "status.json", cluster_data(observed)
-    session.deadline.restart()
-    yield "doctor.json", diagnosis(session)
-    missing += _silent_nodes(observed)
-    if observed.is_etcd:
-        missing.append("etcd reports no history and no settings; its metrics are at /metrics of each member")
-        return
+class _Collected(NamedTuple):
+    """The content of each file by its name in the archive, and a sentence for everything that could not be collected."""
 
+    parts: dict[str, object]
+    missing: list[str]
+
+
+def _collect(session: Session, observed: Observation) -> _Collected:
+    """Collect the files of the archive. Each step gets the whole `--timeout`."""
+    parts: dict[str, object] = {"status.json": cluster_data(observed)}
+    session.deadline.restart()
+    parts["doctor.json"] = diagnosis(session)
+    silent = _silent_nodes(observed)
+    if observed.is_etcd:
+        not_on_etcd = "etcd reports no history and no settings; its metrics are at /metrics of each member"
+        return _Collected(parts, [*silent, not_on_etcd])
+    of_nodes = _collect_from_nodes(session, observed)
+    return _Collected(parts | of_nodes.parts, [*silent, *of_nodes.missing])
+
+
+def _collect_from_nodes(session: Session, observed: Observation) -> _Collected:
+    """Collect the history, and the reports of each raft_engine node that answers."""
     client = session.engine
     answering = Observation(nodes=tuple(node for node in observed.nodes if node.status is not None))
     session.deadline.restart()
     logs = Reports(answering, "history", client.audit_lines)
-    missing += logs.missing
-    yield "history.json", merged(log.items for log in logs.found.values())
-    yield from ((f"node-{node}/audit.json", _without_keys(log)) for node, log in logs.found.items())
-    asks: dict[str, Callable[[Sequence[int]], Mapping[int, object]]] = {
+    missing = list(logs.missing)
+    parts: dict[str, object] = {"history.json": merged(log.items for log in logs.found.values())}
+    for node, log in logs.found.items():
+        parts[f"node-{node}/audit.json"] = _without_keys(log)
+    requests: dict[str, Callable[[Sequence[int]], Mapping[int, object]]] = {
         "settings.json": client.settings,
         "retired.json": client.retired,
         "metrics.txt": client.metrics,
     }
-    for name, ask in asks.items():
+    for name, ask in requests.items():
         session.deadline.restart()
         reports = Reports(answering, name, ask)
         missing += reports.missing
-        yield from ((f"node-{node}/{name}", report) for node, report in reports.found.items())
+        for node, report in reports.found.items():
+            parts[f"node-{node}/{name}"] = report
+    return _Collected(parts, missing)
