@@ -72,7 +72,7 @@ class Apply(Runbook):
         self.command = self._folder.command(typed.with_options(**timers, keep=params.keep, revoke=params.revoke))
         self._survey: Survey | None = None
         """The survey, if this process has made the plan. A resumed run has none."""
-        self._next = NO_ADVICE
+        self._next_commands = NO_ADVICE
         """The commands that the receipt suggests."""
 
     @property
@@ -89,7 +89,9 @@ class Apply(Runbook):
 
     def takes_lock(self, facts: Facts, observed: Observation) -> bool:
         """Return whether the run restarts nodes, or replaces an unfinished run whose lock it must release."""
-        return bool(facts.get("order") or (facts.get("took_over") and observed.leader))
+        restarts_nodes = bool(facts.get("order"))
+        replaces_run = bool(facts.get("took_over"))
+        return restarts_nodes or (replaces_run and observed.leader is not None)
 
     @cached_property
     def _package(self) -> Package:
@@ -121,7 +123,8 @@ class Apply(Runbook):
             is_tried=node in state.approved and node not in state.broken,
         )
         if with_timers:
-            request = replace(request, timers={name: on == node for name, on in self.params.timers.items()})
+            is_enabled_here = {name: timer_node == node for name, timer_node in self.params.timers.items()}
+            request = replace(request, timers=is_enabled_here)
         if with_files:
             request = replace(
                 request,
@@ -136,16 +139,15 @@ class Apply(Runbook):
     # -- the plan ----------------------------------------------------------------------------------
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        self._survey = self._survey or self._try_machines(session, observed, lock_holder)
+        self._survey = self._survey or self._make_survey(session, observed, lock_holder)
         return self._survey.plan(session, observed, lock_holder)
 
-    def _try_machines(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Survey:
+    def _make_survey(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Survey:
+        """Set `state` to what the run would ask of the machines, and make a dry run of that."""
         inventory = take_inventory(session, self._folder, observed)
         warn_of_gaps(session, self._folder, inventory)
         urls = urls_of(inventory)
-        timer_nodes = {node for node in self.params.timers.values() if node != 0}  # 0 removes a timer
-        if unknown := sorted(timer_nodes - urls.keys()):
-            raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
+        self._check_timer_nodes(urls)
 
         members = observed.membership.members
         has_existed = self._has_existed(session, observed, urls)
@@ -165,13 +167,19 @@ class Apply(Runbook):
         )
         return self._examine(session, observed, inventory, is_busy=is_of_other_runbook)
 
+    def _check_timer_nodes(self, urls: Mapping[int, str]) -> None:
+        """Refuse a timer for a node that is not among `urls`."""
+        timer_nodes = {node for node in self.params.timers.values() if node != 0}  # 0 removes a timer
+        if unknown := sorted(timer_nodes - urls.keys()):
+            raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
+
     def _has_existed(self, session: Session, observed: Observation, urls: Mapping[int, str]) -> bool:
         """Return whether these machines are known to have had a cluster, or a node has run in this directory."""
         if observed.membership.members:
             return True
         if replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()}):
             return True
-        return any((place / "data/log").exists() for place in self._folder.machines.values())
+        return any((directory / "data/log").exists() for directory in self._folder.machines.values())
 
     def _examine(self, session: Session, observed: Observation, inventory: Inventory, *, is_busy: bool) -> Survey:
         """Make a dry run on the machines of `state`, and on those of removed nodes.
@@ -183,10 +191,7 @@ class Apply(Runbook):
         digest_before = self._digest()
         settings_in_use = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
-        requests = {}
-        for node in urls:
-            request = self._request(node, with_files=True, with_timers=True)
-            requests[node] = replace(request, dry_run=True, allows_revoked=True, is_up=takes_part(observed, node))
+        requests = {node: self._survey_request(node, observed) for node in urls}
         with session.deadline.paused():
             reports, errors = deliver(urls, requests)
             self.state.removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
@@ -196,12 +201,23 @@ class Apply(Runbook):
             if status is not None and node in settings_in_use and not report.problems:
                 add_unused(report, status.version, settings_in_use[node])
         survey = Survey(self.params, self._folder, self.state, reports, errors, lost_tokens)
-        # The digest leaves out revoked tokens, so it is computed again once these are known. If the files have
-        # changed during the survey, the digest stays empty, and the rule `same-files` refuses the run.
-        if self._digest() == digest_before:
-            self.state.revoked = [one.id for one in survey.strays.revoked]
-            self.state.digest = self._digest()
+        self._record_digest(survey, digest_before)
         return survey
+
+    def _survey_request(self, node: int, observed: Observation) -> Request:
+        request = self._request(node, with_files=True, with_timers=True)
+        return replace(request, dry_run=True, allows_revoked=True, is_up=takes_part(observed, node))
+
+    def _record_digest(self, survey: Survey, digest_before: str) -> None:
+        """Enter into `state` the digest that the rule `same-files` will compare.
+
+        If the files have changed during the survey, the digest stays empty, so that the rule refuses the run.
+        """
+        if self._digest() != digest_before:
+            return
+        # `_digest` leaves out the tokens of `state.revoked`, and only the survey tells which tokens those are.
+        self.state.revoked = [one.id for one in survey.strays.revoked]
+        self.state.digest = self._digest()
 
     # -- the steps ---------------------------------------------------------------------------------
 
@@ -240,20 +256,10 @@ class Apply(Runbook):
         return [finding("same-files", is_same, measured, "the files of the plan", hint=hint)]
 
     def _record_decisions(self, run: Run) -> None:
-        """Write the kept and the revoked strays into the directory.
-
-        The journal has only their ids, because others may read it. So a resumed run asks the machines again for
-        the lines that these tokens have in their tokens files.
-        """
+        """Write the kept and the revoked strays into the directory."""
         state = self.state
         folder = self._folder
-        if self._survey is not None:
-            reports = self._survey.reports
-        else:
-            requests = {
-                node: replace(self._request(node, with_files=True), dry_run=True, allows_revoked=True) for node in state.urls
-            }
-            reports = self._deliver(run, requests)
+        reports = self._reports_with_strays(run)
         with folder.together():
             strays = strays_in(folder, reports.values())
             folder.change_tokens(
@@ -261,12 +267,28 @@ class Apply(Runbook):
                 revoke=[one for one in (*strays, *folder.tokens()) if one.id in state.revoked],
             )
 
+    def _reports_with_strays(self, run: Run) -> Mapping[int, Report]:
+        """Return reports that have the lines of the machines' tokens files.
+
+        The journal has only the ids of the strays, because others may read it. So a resumed run, which has no survey,
+        asks the machines again.
+        """
+        if self._survey is not None:
+            return self._survey.reports
+        requests = {
+            node: replace(self._request(node, with_files=True), dry_run=True, allows_revoked=True)
+            for node in self.state.urls
+        }
+        return self._deliver(run, requests)
+
     def _install(self, run: Run) -> str:
         if self.state.kept or self.state.revoked:
             self._record_decisions(run)
         tokens = self._replace_timer_tokens()
-        allows = "stays-revoked" in run.overrides
-        requests = {node: replace(self._request(node, with_files=True), allows_revoked=allows) for node in self.state.urls}
+        allows_revoked = "stays-revoked" in run.overrides
+        requests = {
+            node: replace(self._request(node, with_files=True), allows_revoked=allows_revoked) for node in self.state.urls
+        }
         for name, token in tokens.items():
             node = self.params.timers[name]
             requests[node].files[TIMERS[name].token] = f"{token.secret}\n"
@@ -285,13 +307,15 @@ class Apply(Runbook):
             self._folder.change_tokens(add=[token.line for token in tokens.values()], revoke=earlier)
         return tokens
 
-    def _members(self, observed: Observation) -> dict[int, Address]:
+    def _advertised_addresses(self, observed: Observation) -> dict[int, Address]:
+        """Return the addresses of those of the run's nodes that answer."""
         return {one.node_id: one.advertised for one in observed.statuses if one.node_id in self.state.urls}
 
     def _all_blank(self, run: Run, observed: Observation) -> list[Finding]:
+        """Return the rules for forming the cluster. There are none once it is formed."""
         if observed.membership.configs:
             return []
-        members = self._members(observed)
+        members = self._advertised_addresses(observed)
         unfit = [f"node {node} does not answer at {url}" for node, url in self.state.urls.items() if node not in members]
         unfit += [one.data_elsewhere.detail for one in observed.statuses if one.data_elsewhere]
         unfit += [one.measured for one in replaced_clusters(run.session, members)]
@@ -303,12 +327,16 @@ class Apply(Runbook):
         ]
 
     def _form(self, run: Run) -> str:
-        def init(observed: Observation) -> None:
-            if (members := self._members(observed)).keys() == self.state.urls.keys():
+        def is_formed(observed: Observation) -> bool:
+            return bool(observed.membership.configs)
+
+        def init_if_all_answer(observed: Observation) -> None:
+            members = self._advertised_addresses(observed)
+            if members.keys() == self.state.urls.keys():
                 run.session.engine.init(members, wait_s=WAIT_S)
 
         try:
-            reach(run, lambda observed: bool(observed.membership.configs), init, "no cluster was formed", told_by=ALL_NODES)
+            reach(run, is_formed, init_if_all_answer, "no cluster was formed", told_by=ALL_NODES)
             run.session.pin_context(wait_until_healthy(run, self.params.timeout_s))
         except CtlError as error:
             error.add_hint("check that firewalls let the machines reach each other at the port of listen.raft")
@@ -320,9 +348,7 @@ class Apply(Runbook):
         state = self.state
         session = run.session
         reports = self._final_reports(run)
-        settings = session.settings
-        if settings.context_name and settings.context and not settings.context.driver:
-            change_context(settings.context_name, lambda entry: msgspec.structs.replace(entry, driver="ssh"))
+        _default_to_ssh_driver(session)
 
         again = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)
         for node, report in reports.items():
@@ -331,7 +357,7 @@ class Apply(Runbook):
 
         observed = run.client.observe()
         removals.record(self._folder, state.removals, observed, reports, self.params.timers)
-        self._next = self._what_next(observed, reports)
+        self._next_commands = self._what_next(observed, reports)
         state.undecided = {one.id: printable(label_of(one)) for one in strays_in(self._folder, reports.values())}
         if state.left or state.undecided or state.removals.is_incomplete:
             session.exit_code = ExitCode.DEGRADED
@@ -351,19 +377,23 @@ class Apply(Runbook):
         return self._deliver(run, requests)
 
     def _why_not_as_intended(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> list[str]:
-        """Return all that is wrong with a node.
-
-        The node may still be loading its files. So it is asked until it has applied them, or `again` returns False.
-        """
-        while True:
-            not_applied = why_not_applied(session, self._folder, node, self.state.urls[node], report)
-            if not not_applied or not again():
-                break
+        """Return all that is wrong with a node, once it has had time to load its files."""
+        not_applied = self._wait_until_applied(session, node, report, again)
         reasons = [*report.problems, not_applied]
         if report.needs_restart:
             reasons.append("needs a restart, which waits until it is a member of a healthy cluster")
         reasons.append(self._why_not_as_planned(node, report))
         return [reason for reason in reasons if reason]
+
+    def _wait_until_applied(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> str:
+        """Ask a node until it uses what was installed, since it may still be loading its files.
+
+        Return "" as soon as it does. If `again` returns False first, return how the node still differs.
+        """
+        while difference := why_not_applied(session, self._folder, node, self.state.urls[node], report):
+            if not again():
+                return difference
+        return ""
 
     def _introduce_copy(self, nodes: list[int]) -> None:
         """Tell these machines that this copy of the directory has their settings, as it does after a pull.
@@ -376,8 +406,12 @@ class Apply(Runbook):
 
     def _why_not_as_planned(self, node: int, report: Report) -> str:
         """Return a sentence if an edit, or a colleague's command, has changed a machine's settings during the run."""
-        names = differing(self._survey.reports[node].settings, report.settings) if self._survey else []
-        return f"{listed(names)} changed on its machine after the plan was made" if names and not report.problems else ""
+        if self._survey is None:
+            return ""
+        names = differing(self._survey.reports[node].settings, report.settings)
+        if not names or report.problems:
+            return ""
+        return f"{listed(names)} changed on its machine after the plan was made"
 
     def _what_next(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
         """Return the commands that make members of the machines, which this runbook never does."""
@@ -402,18 +436,16 @@ class Apply(Runbook):
     def _about_outsiders(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
         """Return what to do about the machines whose nodes are no members."""
         steps = []
-        empty = []
+        empty_urls = []
         for node, url in self.state.urls.items():
             if node in observed.membership.nodes:
                 continue
             if reports[node].has_data:
                 steps.append(Advice(f"Node {node} has data, but is no member.", how_to_record(self._folder, node)))
             else:
-                empty.append(url)
-        if empty:
-            add = Advice("To add to the cluster", Command("member add", *empty, voter=True))
-            swap = Advice("To replace a node", Command("replace-node", min(observed.down, default=NODE), with_=empty[0]))
-            steps += [swap, add] if observed.down else [add, swap]
+                empty_urls.append(url)
+        if empty_urls:
+            steps += _uses_of_empty_nodes(observed, empty_urls)
         return Advice(*steps)
 
     def _about_members(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
@@ -464,8 +496,8 @@ class Apply(Runbook):
         if undecided := data.get("undecided"):
             lines.append(f"Still valid, but not in {self._folder.tokens_file}: {listed(undecided.values())}.")
             lines.append(how_to_decide(self._folder, [*undecided]))
-        if self._next:
-            lines.append(self._next)
+        if self._next_commands:
+            lines.append(self._next_commands)
         return lines
 
     def _how_to_complete(self) -> Advice:
@@ -487,3 +519,18 @@ class Apply(Runbook):
         if lines and self._survey:
             lines += self._survey.missing_timers()
         return lines
+
+
+def _default_to_ssh_driver(session: Session) -> None:
+    """Write the driver `ssh` into the context, unless the context names a driver."""
+    settings = session.settings
+    if settings.context_name and settings.context and not settings.context.driver:
+        change_context(settings.context_name, lambda entry: msgspec.structs.replace(entry, driver="ssh"))
+
+
+def _uses_of_empty_nodes(observed: Observation, urls: Sequence[str]) -> list[Advice]:
+    """Return how to add the empty nodes, and how to replace a member. The latter comes first if a member is down."""
+    add = Advice("To add to the cluster", Command("member add", *urls, voter=True))
+    replaced_node = min(observed.down, default=NODE)
+    swap = Advice("To replace a node", Command("replace-node", replaced_node, with_=urls[0]))
+    return [swap, add] if observed.down else [add, swap]

@@ -28,9 +28,9 @@ class Strays(NamedTuple):
 
 
 def strays_in(folder: CertificateFolder, reports: Iterable[Report]) -> list[TokenLine]:
-    own = set(folder.tokens())
+    in_directory = set(folder.tokens())
     lines = [line for report in reports for line in report.clients]
-    return [one for one in clients_in("\n".join(lines)) if one not in own]
+    return [one for one in clients_in("\n".join(lines)) if one not in in_directory]
 
 
 def revocations(folder: CertificateFolder, reports: Iterable[Report]) -> set[str]:
@@ -57,19 +57,24 @@ def decide(
         CtlError: An id is not that of a stray, and its decision is not in the directory yet.
     """
     all_strays = strays_in(folder, reports)
-    recorded = revocations(folder, reports)
-    _check_ids(folder, {one.id for one in all_strays}, recorded, keep, revoke)
+    revoked_ids = revocations(folder, reports)
+    _check_ids(folder, {one.id for one in all_strays}, revoked_ids, keep, revoke)
     strays = Strays([], [], [])
     for one in all_strays:
-        if one.id in recorded or one.id in revoke:
+        if one.id in revoked_ids or one.id in revoke:
             strays.revoked.append(one)
-        elif one.id in keep or (_serves_timer(one, reports) and not _was_deleted(folder, one)):
-            strays.kept.append(one)  # the token of a working timer needs no decision
+        elif one.id in keep or _is_kept_for_timer(folder, one, reports):
+            strays.kept.append(one)
         elif any(one.name == TIMERS[name].owner for name in timers):
             strays.revoked.append(one)  # an earlier token of a timer that the command line names
         else:
             strays.undecided.append(one)
     return strays
+
+
+def _is_kept_for_timer(folder: CertificateFolder, client: TokenLine, reports: Collection[Report]) -> bool:
+    """Return whether a stray is kept without `--keep`: a timer uses it, and the operator has not deleted its line."""
+    return _serves_timer(client, reports) and not _was_deleted(folder, client)
 
 
 def _serves_timer(client: TokenLine, reports: Collection[Report]) -> bool:
@@ -79,32 +84,32 @@ def _serves_timer(client: TokenLine, reports: Collection[Report]) -> bool:
 
 
 def _was_deleted(folder: CertificateFolder, client: TokenLine) -> bool:
-    """Return whether the line may have been deleted by hand, which leaves it in the directories of the machines."""
-    return any(client in clients_in(text_of(place / TOKENS_FILE)) for place in folder.machines.values())
+    """Return whether the line may have been deleted by hand from the directory's tokens file.
+
+    Such an edit does not reach the copies of that file in the machines' directories, so the line is still there.
+    """
+    copies = [directory / TOKENS_FILE for directory in folder.machines.values()]
+    return any(client in clients_in(text_of(copy)) for copy in copies)
 
 
 def _check_ids(
-    folder: CertificateFolder, strays: set[str], recorded: set[str], keep: Collection[str], revoke: Collection[str]
+    folder: CertificateFolder, stray_ids: set[str], revoked_ids: set[str], keep: Collection[str], revoke: Collection[str]
 ) -> None:
-    own = {one.id for one in folder.tokens()}
+    """Refuse an id of `--keep` or `--revoke` that is unknown, or for which the opposite has been decided."""
+    directory_ids = {one.id for one in folder.tokens()}
+    known_ids = stray_ids | directory_ids | revoked_ids
     for typed in (*keep, *revoke):
-        if typed not in strays | own | recorded:
+        if typed not in known_ids:
+            message = f"no machine that answers has a credential with the id {typed}"
             hint = Advice("to see the ids", folder.command(Command("cluster apply", dry_run=True)))
-            raise CtlError(
-                "not_found_here", f"no machine that answers has a credential with the id {typed}", unchanged=True, hint=hint
-            )
-        if typed in keep and typed in recorded - own:
-            raise CtlError(
-                "refused",
-                f"--keep {typed}: that credential was revoked",
-                unchanged=True,
-                hint="create a new one for its owner",
-            )
-        if typed in revoke and typed in own:
+            raise CtlError("not_found_here", message, unchanged=True, hint=hint)
+        if typed in keep and typed in revoked_ids and typed not in directory_ids:
+            message = f"--keep {typed}: that credential was revoked"
+            raise CtlError("refused", message, unchanged=True, hint="create a new one for its owner")
+        if typed in revoke and typed in directory_ids:
+            message = f"--revoke {typed}: that credential is in {folder.tokens_file}"
             hint = Advice("to revoke it", folder.command(Command("token revoke", typed)))
-            raise CtlError(
-                "refused", f"--revoke {typed}: that credential is in {folder.tokens_file}", unchanged=True, hint=hint
-            )
+            raise CtlError("refused", message, unchanged=True, hint=hint)
 
 
 def how_to_decide(folder: CertificateFolder, ids: Sequence[str]) -> Advice:

@@ -74,6 +74,7 @@ class FinishRecovery(Runbook):
 
     @property
     def others(self) -> list[int]:
+        """The named nodes, without the first node, which holds the state."""
         return sorted(self.params.members.keys() - {self.params.first})
 
     def _voters(self, observed: Observation) -> list[int]:
@@ -81,17 +82,8 @@ class FinishRecovery(Runbook):
         return sorted({self.params.first, *self.params.members, *observed.membership.voters})
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        others = self.others
         voters = self._voters(observed)
-        steps = []
-        if new := [node for node in others if node not in observed.membership.members]:
-            steps.append(f"add {node_list(new, 'as a learner', 'as learners')}, which does not change the quorum")
-        if joining := [node for node in others if node not in observed.membership.voters]:
-            steps += [
-                "wait until the new nodes have received all data",
-                f"make {node_list(joining, 'a voter', 'voters')} in one step, and keep every present voter",
-            ]
-        steps.append(f"compare the data of {node_list(others)} with the leader")
+        new_voters = [node for node in self.others if node not in observed.membership.voters]
         return Plan(
             what=f"bring cluster {observed.cluster} to {len(voters)} voters: {node_list(voters)}",
             findings=[
@@ -102,10 +94,27 @@ class FinishRecovery(Runbook):
             ],
             tier=Tier.MODERATE,
             node=self.params.first,
-            steps=steps if others else ["the cluster keeps its one voter, unless you name more with --add ID=RAFT,URL"],
-            state=GrowState(cluster=observed.cluster, grows=bool(joining)),
-            has_work=bool(joining),
+            steps=self._sentences(observed, new_voters),
+            state=GrowState(cluster=observed.cluster, grows=bool(new_voters)),
+            has_work=bool(new_voters),
         )
+
+    def _sentences(self, observed: Observation, new_voters: Sequence[int]) -> list[str]:
+        """Return the steps as the plan lists them."""
+        others = self.others
+        if not others:
+            return ["the cluster keeps its one voter, unless you name more with --add ID=RAFT,URL"]
+        sentences = []
+        new_members = [node for node in others if node not in observed.membership.members]
+        if new_members:
+            sentences.append(
+                f"add {node_list(new_members, 'as a learner', 'as learners')}, which does not change the quorum"
+            )
+        if new_voters:
+            sentences.append("wait until the new nodes have received all data")
+            sentences.append(f"make {node_list(new_voters, 'a voter', 'voters')} in one step, and keep every present voter")
+        sentences.append(f"compare the data of {node_list(others)} with the leader")
+        return sentences
 
     def steps(self) -> Sequence[Step]:
         others = self.others
@@ -156,9 +165,9 @@ class FinishRecovery(Runbook):
         else:
             join = EngineCommand("new-cluster", config="node.toml", join=self.params.cluster_id)
             remedy = Advice(*(site_among(statuses, node).while_stopped(f"node {node}", join) for node in strangers))
-        cluster = self.params.cluster_id[:8]
-        measured = "; ".join(strangers.values()) or f"all belong to cluster {cluster}, or to none"
-        wanted = f"every node is part of cluster {cluster}, or empty"
+        short_id = self.params.cluster_id[:8]
+        measured = "; ".join(strangers.values()) or f"all belong to cluster {short_id}, or to none"
+        wanted = f"every node is part of cluster {short_id}, or empty"
         return finding("all-prepared", not strangers, measured, wanted, hint=remedy)
 
     def _warnings(self, observed: Observation) -> Iterator[Finding]:
@@ -167,20 +176,21 @@ class FinishRecovery(Runbook):
             measured = f"{count} voters tolerate no more failures than {count - 1}"
             yield warning("odd-voters", measured, "an odd number of voters")
         for node, named in sorted(self.params.members.items()):
-            present = observed.membership.nodes.get(node, named)
-            if present.raft != named.raft:
-                measured = printable(f"node {node} is already a member at {present.raft}, so {named.raft} is ignored")
+            member = observed.membership.nodes.get(node)
+            if member is not None and member.raft != named.raft:
+                measured = printable(f"node {node} is already a member at {member.raft}, so {named.raft} is ignored")
                 yield warning("addresses", measured, "an unused id for each new node")
 
     def _at_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
         """Return the status of nodes that are neither endpoints nor members yet."""
         urls = {node: address.management for node, address in self.params.members.items() if observed.report(node) is None}
         answers = session.engine.statuses_at(list(urls.values()))
-        return {
-            node: status
-            for node, url in urls.items()
-            if isinstance(status := answers[url], NodeStatus) and status.node_id == node
-        }
+        statuses = {}
+        for node, url in urls.items():
+            answer = answers[url]
+            if isinstance(answer, NodeStatus) and answer.node_id == node:
+                statuses[node] = answer
+        return statuses
 
     def _preflight(self, run: Run) -> str:
         run.session.pin_context(run.session.observe())
@@ -199,7 +209,8 @@ class FinishRecovery(Runbook):
             why_not = wait_for_learner(run, node, self.params)
             if why_not:
                 raise CtlError("needs_attention", why_not)
-        seconds = self.state.catch_up_s = round(time.monotonic() - begun, 3)
+        seconds = round(time.monotonic() - begun, 3)
+        self.state.catch_up_s = seconds
         return f"all have caught up in {human_seconds(seconds)}"
 
     def _promote(self, run: Run) -> str:
@@ -225,7 +236,7 @@ class FinishRecovery(Runbook):
         return f"the data is equal on {len(proofs) + 1} nodes"
 
     def _others_than_leader(self, run: Run) -> list[int]:
-        """Return the named nodes and the other voters that are up."""
+        """Return the nodes to compare with the leader: every named node, and every voter that is up."""
         observed = run.client.observe()
         nodes = {*self.params.members, *filter(observed.is_up, observed.membership.voters)}
         return [node for node in sorted(nodes) if not observed.leads(node)]

@@ -3,20 +3,29 @@
 A *barrier* is a log entry that marks a point in time: a voter that holds it also holds every earlier entry. The
 *permission* lets the leader accept that the node comes back with a shorter log (`runbook/steps/leadership.py`).
 
-The steps: compare the leader with another voter; stop the node; make the leader append a barrier that enough
-other voters hold; permit the node to rejoin with less data; check that leader and term are unchanged; wipe;
-start; wait until the node has caught up; prove that its data equals the leader's.
-The barrier is written after the stop, so everything that the
-node acknowledged is at or below the barrier.
+The steps are:
 
-Rollback: before the wipe, the permission is revoked and the node is started. After the wipe, and until
-the node holds entries beyond the barrier, the node is stopped, gets its old data back, and is started.
-What the node acknowledged in between is at or below the barrier, which enough other voters hold, and
-the leader ignores those acknowledgements. Later the run can only be finished.
+1. Compare the leader with another voter.
+2. Stop the node.
+3. Make the leader append a barrier that enough other voters hold. The barrier is written after the stop, so
+   everything that the node acknowledged is at or below it.
+4. Permit the node to rejoin with less data.
+5. Check that the leader and the term are unchanged, and wipe the node.
+6. Start the node, and wait until it has caught up.
+7. Prove that its data equals the leader's.
 
-After a crash: `runbook/steps/wipe.py` explains the wipe. Every other step checks first, or is safe to
-repeat. A node that was started again before the wipe is
-stopped again, under all rules of the plan, and gets a new barrier.
+What a rollback does depends on how far the run has come:
+
+- Before the wipe, the permission is revoked and the node is started.
+- After the wipe, and until the node holds entries beyond the barrier, the node is stopped, gets its old data back,
+  and is started. What the node acknowledged in between is at or below the barrier, which enough other voters hold,
+  and the leader ignores those acknowledgements.
+- Later, the run can only be finished.
+
+`runbook/steps/wipe.py` explains how the wipe continues after a crash. Every other step checks first, or is safe to
+repeat. A node that was started again before the wipe is stopped again, under all rules of the plan, and gets a new
+barrier.
+
 Source: docs/rejoin.md; spec/RejoinKept.tla.
 """
 
@@ -122,7 +131,8 @@ class Rebuild(Runbook):
     def __init__(self, params: RejoinParams, *, is_asked: bool = False) -> None:
         self.params: RejoinParams = params
         self._is_asked = is_asked
-        self.node = self._target = params.node
+        self.node = params.node
+        self._target = params.node
         command = Command("rejoin-node", params.node, blank=is_asked, discard_old_data=params.discards)
         self.command = with_driver(command, [params.driver])
 
@@ -169,8 +179,10 @@ class Rebuild(Runbook):
             if run.is_resumed:
                 self._prove(run)
 
-        last = msgspec.structs.replace(clean_up(self._target), verify=prove_again)
-        return [Step(name="prove", title="Compare the data with the leader", do=self._prove), last]
+        return [
+            Step(name="prove", title="Compare the data with the leader", do=self._prove),
+            msgspec.structs.replace(clean_up(self._target), verify=prove_again),
+        ]
 
 
 class Rejoin(Rebuild):
@@ -208,7 +220,11 @@ class Rejoin(Rebuild):
         """Return a sentence if another run has rebuilt the node. Retired data that is newer than this run shows that."""
         node = self._target
         state = self.state
-        if state.wipe_order or state.retired_before is None or run.progress.undoing or not self.still_holds(observed):
+        if state.wipe_order or run.progress.undoing:
+            return ""  # this run has work of its own to finish
+        if state.retired_before is None:
+            return ""  # new retired data cannot be told from old
+        if not self.still_holds(observed):
             return ""
         listing = run.session.engine.retired([node])[node]
         is_rebuilt = isinstance(listing, RetiredList) and wipe.retired_since(state, listing)
@@ -253,10 +269,10 @@ class Rejoin(Rebuild):
     def _sentences(self, observed: Observation, tolerance: int, *, transfers: bool) -> list[str]:
         """Return the steps as the plan lists them. `tolerance` is how many more voters may fail while the node is away."""
         node = self._target
-        first = [f"transfer leadership from node {node} to another voter"] if transfers else []
+        transfer = [f"transfer leadership from node {node} to another voter"] if transfers else []
         meanwhile = "writes stop" if tolerance < 0 else f"the cluster {tolerates(tolerance)}"
         return [
-            *first,
+            *transfer,
             f"stop the engine of node {node} ({self.params.driver}); until it is back, {meanwhile}",
             f"make sure that the other voters have every write, then allow node {node} to come back empty",
             f"move the log, snapshots and state machine of node {node} aside, and keep its vote",
@@ -285,7 +301,6 @@ class Rejoin(Rebuild):
         node = self._target
         driver = self.params.driver
         state = self.state
-        gone = self._why_gone
         discards = self.params.discards
         transfer = Step(
             name="transfer",
@@ -306,7 +321,7 @@ class Rejoin(Rebuild):
                 do=self._stop,
                 verify=self._check_stopped,
                 undo=self._start_again,
-                why_gone=gone,
+                why_gone=self._why_gone,
             ),
             Step(
                 name="protect",
@@ -325,7 +340,7 @@ class Rejoin(Rebuild):
                 verify=lambda run: wipe.check_wiped(run, state, node),
                 undo=self._restore,
                 undo_rules=self._rules_to_undo,
-                why_gone=gone,
+                why_gone=self._why_gone,
             ),
             Step(
                 name="start",
@@ -335,7 +350,7 @@ class Rejoin(Rebuild):
                 verify=self._check_started,
                 undo=self._stop_again,
                 undo_rules=self._rules_to_undo,
-                why_gone=gone,
+                why_gone=self._why_gone,
             ),
             Step(name="catch-up", title=f"Wait until node {node} has caught up", do=self._catch_up),
             *self._last_steps(),
@@ -370,7 +385,9 @@ class Rejoin(Rebuild):
         node = self._target
         if self._is_wiped(run, observed.status(node)):
             return []
-        return self._rules_to_stop(run, observed) if observed.runs(node) else wipe_rules(observed, node)
+        if observed.runs(node):  # the node was started again, so the step has to stop it first
+            return self._rules_to_stop(run, observed)
+        return wipe_rules(observed, node)
 
     def _is_wiped(self, run: Run, status: NodeStatus | None) -> bool:
         order = self.state.wipe_order
@@ -396,15 +413,21 @@ class Rejoin(Rebuild):
         """Stop the node, and record which run of its engine ends here. The wipe applies only to that run."""
         status = status_if_up(run.client, self._target)
         self._check_incarnation(status)
-        if status is not None and status.leads and not status.stopped:  # the node was elected after the plan was made
-            hand_over(run, self._target)
         if status is not None:
-            self.state.engine_run = status.engine_run
-            self.state.ran |= not status.stopped
-            self.state.drained |= not status.runtime_config.enable_elect
-            run.save()
+            if status.leads and not status.stopped:  # the node was elected after the plan was made
+                hand_over(run, self._target)
+            self._record_before_stop(run, status)
         self._driver(run).stop()
         return f"the engine of node {self._target} is stopped"
+
+    def _record_before_stop(self, run: Run, status: NodeStatus) -> None:
+        """Save how the node was found. A repeated stop does not forget that it once ran, or was drained."""
+        self.state.engine_run = status.engine_run
+        if not status.stopped:
+            self.state.ran = True
+        if not status.runtime_config.enable_elect:
+            self.state.drained = True
+        run.save()
 
     def _check_stopped(self, run: Run) -> None:
         if is_up(run.client, self._target):
@@ -422,17 +445,26 @@ class Rejoin(Rebuild):
         A node that has run with wiped data needs the permission to come back with its old log. So
         `_revoke_permission` has left the permission in place, and it is revoked here, after the start.
         """
-        if self.state.ran:
-            self._start_node(run)
-            engine_runs = True
-        elif not self.state.ran_wiped and status_if_up(run.client, self._target) is not None:
-            return  # the node's engine was stopped before the run, too
-        else:
-            engine_runs = wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
         if self.state.ran_wiped:
+            engine_runs = self._start_with_old_data(run)
             if engine_runs:
                 self._until_followed(run)
             disarm(run, self._target)
+            return
+        # If only the node's process ran before the stop, and it still answers, the node is already as it was found.
+        is_as_found = not self.state.ran and status_if_up(run.client, self._target) is not None
+        if not is_as_found:
+            self._start_with_old_data(run)
+
+    def _start_with_old_data(self, run: Run) -> bool:
+        """Start the node for an undo, and return whether its engine runs.
+
+        An engine that ran before the stop has to start. Any other may be unable to, because its data is damaged.
+        """
+        if self.state.ran:
+            self._start_node(run)
+            return True
+        return wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
 
     def _until_followed(self, run: Run) -> None:
         """Wait until the leader replicates to the node again.
@@ -440,10 +472,12 @@ class Rejoin(Rebuild):
         The undo has put the old log back, so replication must resume before the permission is revoked.
         """
 
-        def follows() -> object:
+        def follows() -> bool:
             observed = run.client.observe()
             replication = observed.replication(self._target)
-            return observed.has_caught_up(self._target, math.inf) and (replication is None or index_of(replication.matching))
+            if not observed.has_caught_up(self._target, math.inf):
+                return False
+            return replication is None or index_of(replication.matching) > 0
 
         run.wait(follows, FOLLOW_S, f"node {self._target} runs with its old data, but no leader replicates to it")
 
@@ -503,9 +537,7 @@ class Rejoin(Rebuild):
         return self.state.barrier.log_id
 
     def _protect_until_now(self, run: Run) -> None:
-        """Repeat the barrier and the permission, unless the leader and the term are unchanged and the node
-        has not run since.
-        """
+        """Repeat the step `protect` until its barrier and its permission are still valid when they are checked."""
         again = run.poll(leader_wait_s(run), every_s=0.2)
         while why := self._why_unprotected(run):
             run.note(f"{why}; repeating the previous step")
@@ -518,13 +550,14 @@ class Rejoin(Rebuild):
             run.save()
 
     def _why_unprotected(self, run: Run) -> str:
+        """Return why the barrier or the permission no longer makes a wipe safe, or an empty string."""
         observed = run.client.observe()
         leader = observed.leader
         status = observed.status(self._target)
         self._check_incarnation(status)
         if self._has_run_since_stop(status):
             return f"node {self._target} was started"
-        if leader is None or (leader.node_id, leader.term) != (self.state.leader, self.state.term):
+        if leader is None or leader.node_id != self.state.leader or leader.term != self.state.term:
             return "the leader changed"
         replication = observed.replication(self._target)
         if replication is None or not replication.revert_armed:
@@ -640,25 +673,22 @@ def proof_lines(data: Mapping[str, Any]) -> list[Part]:
     catch_up = data["catch_up"]
     if not proof.get("equal", True):
         return [f"Node {data['node']} of cluster {data['cluster']} has rejoined.", no_proof(proof)]
-    shipped = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
-    other = proof.get("compared_with") or proof["leader"]
-    is_leader = other == proof["leader"]
-    whose = "the leader's" if is_leader else f"node {other}'s"
-    where = f"leader {other}" if is_leader else f"node {other}"
+    snapshot = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
+    compared_id = proof.get("compared_with") or proof["leader"]
+    is_leader = compared_id == proof["leader"]
+    whose = "the leader's" if is_leader else f"node {compared_id}'s"
+    compared = f"leader {compared_id}" if is_leader else f"node {compared_id}"
+    node = data["node"]
     return [
-        f"Node {data['node']} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
-        Detail(
-            f"  proof:     the same {proof['algorithm']} at entry {proof['index']} on node {data['node']} and on {where}"
-        ),
+        f"Node {node} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
+        Detail(f"  proof:     the same {proof['algorithm']} at entry {proof['index']} on node {node} and on {compared}"),
         Detail(f"             {proof['digest']}"),
-        Detail(f"  catch-up:  to entry {catch_up['matching']} in {human_seconds(catch_up['seconds'])}{shipped}"),
+        Detail(f"  catch-up:  to entry {catch_up['matching']} in {human_seconds(catch_up['seconds'])}{snapshot}"),
     ]
 
 
 def _barrier_lines(data: Mapping[str, Any]) -> list[str]:
     barrier = msgspec.convert(data["barrier"], BarrierReply)
     where = data["retired_to"] or "in its data directory, under an unknown name"
-    return [
-        Detail(f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}"),
-        "  old data:  " + ("deleted" if data.get("discarded") else f"{where} (kept on the node until you remove it)"),
-    ]
+    old_data = "deleted" if data.get("discarded") else f"{where} (kept on the node until you remove it)"
+    return [Detail(f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}"), f"  old data:  {old_data}"]

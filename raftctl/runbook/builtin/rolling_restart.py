@@ -121,8 +121,9 @@ class RollingRestart(Runbook):
 
     def _plan_of(self, observed: Observation, state: RestartState, findings: list[Finding], notes: list[str]) -> Plan:
         def sentence(node: int) -> str:
-            first = "transfer leadership, then " if observed.leads(node) and len(observed.membership.voters) > 1 else ""
-            return f"{first}{self.verb} node {node} ({self.params.driver(node)}), and wait until it has caught up"
+            restart = f"{self.verb} node {node} ({self.params.driver(node)}), and wait until it has caught up"
+            hands_over = observed.leads(node) and len(observed.membership.voters) > 1
+            return f"transfer leadership, then {restart}" if hands_over else restart
 
         return Plan(
             what=f"{self.verb} {node_list(state.order)} of cluster {observed.cluster}",
@@ -167,7 +168,8 @@ class RollingRestart(Runbook):
             no_other_recovering(observed, NO_NODE),
             no_lock(observed, NO_NODE, lock_holder),
         ]
-        if len(voters) < 3 and set(to_restart) & set(voters):
+        restarts_voter = any(node in voters for node in to_restart)
+        if restarts_voter and len(voters) < 3:
             measured = f"{counted(len(voters), 'voter')}: writes stop while a node is down"
             findings.append(finding("writes-go-on", False, measured, "at least 3 voters", overridable=True))
         return findings
@@ -188,35 +190,42 @@ class RollingRestart(Runbook):
 
     def _restart(self, run: Run, *, node: int) -> str:
         """Restart a node, unless it already runs with a new engine run, as it may when this run is resumed."""
-        before = self.state.engine_runs.get(node)
-        current = status_if_up(run.client, node)
-        if before is None:
-            before = self.state.engine_runs[node] = run.client.status(node).engine_run
-            run.save()
-        is_down = current is None or current.stopped
-        has_old_engine_run = current is not None and current.engine_run == before
-        if has_old_engine_run and not is_down:
+        status = status_if_up(run.client, node)
+        old_engine_run = self._engine_run_before_restart(run, node)
+        if status is None or status.stopped:
+            self._stop_and_start(run, node)
+        elif status.engine_run == old_engine_run:
             self._hand_over(run, node)
-        if has_old_engine_run or is_down:
-            driver = self._driver(run, node)
-            driver.stop()
-            driver.start()
+            self._stop_and_start(run, node)
         observed = wait_until_healthy(run, self.params.timeout_s)
-        return self._check_restarted(observed, node, before)
+        return self._check_restarted(observed, node, old_engine_run)
+
+    def _engine_run_before_restart(self, run: Run, node: int) -> EngineRun:
+        """Return the engine run that the restart ends. The first call for a node asks the node, and saves the answer."""
+        if node not in self.state.engine_runs:
+            self.state.engine_runs[node] = run.client.status(node).engine_run
+            run.save()
+        return self.state.engine_runs[node]
+
+    def _stop_and_start(self, run: Run, node: int) -> None:
+        driver = self._driver(run, node)
+        driver.stop()
+        driver.start()
 
     def _check_restarted(self, observed: Observation, node: int, before: EngineRun) -> str:
         """Check that the node was restarted since the engine run `before`, with its new settings. Return the step's result."""
         status = observed.status(node)
         if status is None or status.engine_run == before:
             raise CtlError("not_observed", f"node {node} is running, but was not restarted")
-        if problems := _with_alarm(observed, [node], "settings_invalid", "settings_need_process"):
+        if problems := _describe_alarms(observed, [node], "settings_invalid", "settings_need_process"):
             hint = "correct node.toml, or restart the process with --driver command, ssh, local or manual"
             raise CtlError("not_observed", f"the engine was restarted with its old settings: {problems[0]}", hint=hint)
         part = "engine" if status.engine_run.boot_count == before.boot_count else "process"
         return f"the {part} of node {node} was restarted, and has caught up"
 
     def _hand_over(self, run: Run, node: int) -> None:
-        if [*run.client.observe().membership.voters] != [node]:  # a sole voter has no successor
+        is_sole_voter = list(run.client.observe().membership.voters) == [node]
+        if not is_sole_voter:  # a sole voter has no successor
             hand_over(run, node, self.params.timeout_s)
         wait_for_writes(run, node, self.params.timeout_s)  # a resumed run may find leadership already transferred
         wait_until_healthy(run, self.params.timeout_s)
@@ -246,10 +255,10 @@ def restart_order(observed: Observation, only: Sequence[int]) -> list[int]:
     membership = observed.membership
     members = [node for node in membership.members if not only or node in only]
 
-    def place(node: int) -> tuple[bool, bool, int, int]:
+    def sort_key(node: int) -> tuple[bool, bool, int, int]:
         return (observed.leads(node), node in membership.voters, observed.lag(node) or 0, node)
 
-    return sorted(members, key=place)
+    return sorted(members, key=sort_key)
 
 
 def stopped_node_first(observed: Observation, progress: RunProgress, only: Sequence[int]) -> RunProgress | None:
@@ -277,8 +286,8 @@ def _is_of_other_node(fact: str, node: int) -> bool:
 
 
 def _settings_valid(observed: Observation, nodes: Sequence[int]) -> Finding:
-    problems = _with_alarm(observed, nodes, "settings_invalid")
-    invalid = [node for node in nodes if _with_alarm(observed, [node], "settings_invalid")]
+    problems = _describe_alarms(observed, nodes, "settings_invalid")
+    invalid = [node for node in nodes if _describe_alarms(observed, [node], "settings_invalid")]
     check = EngineCommand("check-config", config="node.toml")
     checks = [site_among(observed.statuses, node).fit(check) for node in invalid]
     measured = "; ".join(problems) or "no node reports an invalid node.toml"
@@ -288,22 +297,29 @@ def _settings_valid(observed: Observation, nodes: Sequence[int]) -> Finding:
 
 def _what_is_reloaded(observed: Observation, with_http: Sequence[int]) -> list[str]:
     """Return which changes a restart with the driver `http` applies, and which changes it does not apply."""
-    old = [node for node in with_http if (status := observed.status(node)) and not status.reads_settings_with_engine]
-    new = [node for node in with_http if node not in old]
+    not_reloading = []
+    reloading = []
+    for node in with_http:
+        status = observed.status(node)
+        if status is not None and not status.reads_settings_with_engine:
+            not_reloading.append(node)
+        else:
+            reloading.append(node)
     parts = []
-    if new:
-        parts.append(f"the driver http restarts only the engine of {node_list(new)}, which reads node.toml again")
-    if old:
-        parts.append(f"{node_list(old, 'runs', 'run')} version 0.1, which reads node.toml only when its process starts")
+    if reloading:
+        parts.append(f"the driver http restarts only the engine of {node_list(reloading)}, which reads node.toml again")
+    if not_reloading:
+        nodes_run = node_list(not_reloading, "runs", "run")
+        parts.append(f"{nodes_run} version 0.1, which reads node.toml only when its process starts")
     if with_http:
         parts.append("to upgrade, restart the process with --driver command, ssh, local or manual")
     return parts
 
 
-def _with_alarm(observed: Observation, nodes: Sequence[int], *codes: str) -> list[str]:
+def _describe_alarms(observed: Observation, nodes: Sequence[int], *codes: str) -> list[str]:
     """Return a sentence for each alarm with one of these codes on these nodes."""
-    found = []
+    sentences = []
     for node in nodes:
         if (status := observed.status(node)) is not None:
-            found += [f"node {node}: {alarm.detail}" for alarm in status.alarms if alarm.code in codes]
-    return found
+            sentences += [f"node {node}: {alarm.detail}" for alarm in status.alarms if alarm.code in codes]
+    return sentences

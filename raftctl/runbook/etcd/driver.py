@@ -17,7 +17,7 @@ import contextlib
 import hashlib
 import shlex
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
@@ -117,16 +117,20 @@ class MemberDriver:
         path.unlink(missing_ok=True)
         run.output.say(printable(f"please check {machine} with these commands, which change nothing"))
         self._print("check", {}, f" > {for_shell(str(path))}")
-        again = run.poll(self._limit_s)
-        text = ""
-        while "raftctl: manifest=" not in text or not text.endswith("\n"):
-            if not again():
-                raise CtlError(AWAITS_OPERATOR, f"node {machine.node} is not checked yet", hint=TYPE_THEM)
-            with contextlib.suppress(FileNotFoundError):
-                text = path.read_text("utf-8", "replace")
+        output = self._wait_for_check_output(path)
         path.unlink()
-        self._report = MachineReport(text, machine.node)
+        self._report = MachineReport(output, machine.node)
         self.check_report()
+
+    def _wait_for_check_output(self, path: Path) -> str:
+        """Return the output of a typed `check`, once the file has the manifest's line and ends with a whole line."""
+        again = self._run.poll(self._limit_s)
+        while again():
+            with contextlib.suppress(FileNotFoundError):
+                output = path.read_text("utf-8", "replace")
+                if "raftctl: manifest=" in output and output.endswith("\n"):
+                    return output
+        raise CtlError(AWAITS_OPERATOR, f"node {self.machine.node} is not checked yet", hint=TYPE_THEM)
 
     def check_report(self) -> None:
         """Judge the latest report. If the context has no `check` command, the first report comes from `stop`.
@@ -158,17 +162,19 @@ class MemberDriver:
             self._stop(request, guarded=machine.asks)
 
     def _undo_wrong_stop(self, members: Mapping[int, Member], node: int) -> None:
-        """Run the `start` command of `node`, to bring back another member that this member's `stop` has hit.
+        """Try to bring back another member that this member's `stop` has hit, by running the `start` of `node`.
 
-        `node` is that other member, or else this member: if its `stop` reaches the wrong machine, its `start` may
-        do so too. That attempt is skipped if the report shows that the commands reach the right machine.
+        If `node` is that other member, its own `start` is run. If `node` is this member, its `start` may reach the
+        same wrong machine as its `stop` did. That is not tried if the report shows the right machine.
         """
         machine = self.machine
         values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
         if node != machine.node:
             other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
             self._run_verb(other, "start", values)
-        elif self._report is None or self._report.name != machine.place.name:
+            return
+        reaches_right_machine = self._report is not None and self._report.name == machine.place.name
+        if not reaches_right_machine:
             self._run_verb(machine, "start", values)
 
     def _stop(self, request: str, check_others: Callable[[], None] = lambda: None, *, guarded: bool) -> None:
@@ -182,7 +188,7 @@ class MemberDriver:
         def is_stopped() -> bool:
             return self._run.session.etcd.is_silent(place.client_url) and not accepts_connections(place.peer_url, CONNECT_S)
 
-        self._say(request)
+        self._ask_person(request)
         self._do("stop", {})
         check_others()
         self._until(is_stopped, request, polls=POLLS_UNTIL_DOWN, guarded=guarded)
@@ -202,15 +208,18 @@ class MemberDriver:
         place = self.machine.place
         if (status := client.answer_at(place.client_url)) is None:
             return False
-        member = f"{status.header.member:x}"
-        cluster = f"{status.header.cluster:x}"
-        if client.identity.id not in {"", cluster}:
-            self.stop_stranger(f"as a member of the cluster {cluster}, not of {client.identity.id}")
-        if member == place.old_id and member != member_id:
-            self.stop_stranger(f"under its old id {member}, not as {member_id}")
-        if member == member_id and status.leader == status.header.member and status.committed < self._state.committed:
+        answered_id = f"{status.header.member:x}"
+        answered_cluster = f"{status.header.cluster:x}"
+        if client.identity.id not in {"", answered_cluster}:
+            self.stop_stranger(f"as a member of the cluster {answered_cluster}, not of {client.identity.id}")
+        if answered_id != member_id:
+            if answered_id == place.old_id:
+                self.stop_stranger(f"under its old id {answered_id}, not as {member_id}")
+            return False  # behind a balancer, another member may answer
+        leads = status.leader == status.header.member
+        if leads and status.committed < self._state.committed:
             self.stop_stranger("with an empty store, as a cluster of its own")
-        return member == member_id  # behind a balancer, another member may answer
+        return True
 
     def stop_stranger(self, how: str) -> NoReturn:
         """Stop a member that must not serve, whatever the rules say. `how` says how the member has answered.
@@ -233,47 +242,54 @@ class MemberDriver:
     def start(self) -> None:
         """Start the member with its data, unless it runs, and wait until it answers; see `answers`."""
         if not self.answers(self.machine.place.old_id):
-            self.act("start", self._to_start)
-            self._until(lambda: self.answers(self.machine.place.old_id), self._to_start)
+            self.act("start", self._start_request)
+            self._until(lambda: self.answers(self.machine.place.old_id), self._start_request)
 
     def start_as_before(self, initial_cluster: str) -> None:
         """Undo a stop. The member may still be running, and may be unable to answer because there is no quorum."""
         machine = self.machine
-        self._say(self._to_start)
+        self._ask_person(self._start_request)
         if self._local is None:  # even if the member runs, because its manifest may have been moved away
             self._do("start", {"initial_cluster": initial_cluster})
         elif not machine.listens():
             self._show(f"$ {self._local.start(initial_cluster, as_before=True)}")
         if not machine.asks:
-            self._until(machine.listens, self._to_start)
+            self._until(machine.listens, self._start_request)
         if self._state.committed:
             self.answers(machine.place.old_id)  # stops the member and raises if it has the wrong identity
 
     @property
-    def _to_start(self) -> str:
+    def _start_request(self) -> str:
         return f"start the process of {self.machine} again, with its data"
 
     def join(self, new_id: str, limit: Limit) -> None:
         """Start the empty member with the new member list, and wait until it answers; see `answers`."""
         machine = self.machine
-        members = self._state.initial_cluster
+        initial_cluster = self._state.initial_cluster
         values = {"member_id": new_id}
         request = f"start node {machine.node} with an empty data directory"
         if machine.driver == "manual":
-            self._say(f"{request} and these options: {options_to_join(machine.place.name, members)}")
+            self._ask_person(f"{request} and these options: {options_to_join(machine.place.name, initial_cluster)}")
         elif machine.pod is not None and not machine.is_typed:
             self._do("check", values)  # its report has the present manifest
-        with contextlib.ExitStack() as stack:
-            # The `start` of a static pod reads the edited manifest from stdin, after a line with its SHA-256.
-            source = None
-            if self._report is not None and self._report.manifest is not None:
-                joining = self._report.manifest.joining(members)
-                file = stack.enter_context(tempfile.NamedTemporaryFile(dir=runs_path(), suffix=".yaml", buffering=0))
-                file.write(b"%s\n%s" % (hashlib.sha256(joining).hexdigest().encode(), joining))
-                source = Path(file.name)
-            self._do("start", values, source)
+        with self._joining_manifest(initial_cluster) as stdin:
+            self._do("start", values, stdin)
             wait = partial(self._until, lambda: self.answers(new_id), request, guarded=machine.is_typed)
             while_progressing(self._run, new_id, limit, wait)
+
+    @contextlib.contextmanager
+    def _joining_manifest(self, initial_cluster: str) -> Iterator[Path | None]:
+        """Yield a temporary file with what the `start` of a static pod reads, or None if no manifest was reported.
+
+        The file has a line with the SHA-256 of the edited manifest, and then that manifest.
+        """
+        if self._report is None or self._report.manifest is None:
+            yield None
+            return
+        manifest = self._report.manifest.joining(initial_cluster)
+        with tempfile.NamedTemporaryFile(dir=runs_path(), suffix=".yaml", buffering=0) as file:
+            file.write(b"%s\n%s" % (hashlib.sha256(manifest).hexdigest().encode(), manifest))
+            yield Path(file.name)
 
     def act(self, verbs: str, request: str, *, retired: str = "", archive: Path | None = None) -> None:
         """Carry out `verbs`, which are separated by spaces, or ask a person to carry them out.
@@ -290,7 +306,7 @@ class MemberDriver:
         """
         if verbs != "start":
             self._run.guard()
-        self._say(request)
+        self._ask_person(request)
         for verb in verbs.split():
             self._do(verb, {"retired": retired}, archive if verb == "load" else None)
 
@@ -313,24 +329,33 @@ class MemberDriver:
                 return
             self.check_runs()
             if not again():
-                message = f"this did not happen within {human_seconds(self._limit_s)}: {request}"
-                log = f"log: {self._local.log}" if self._local else READ_THE_LOG
-                hint = Advice(_BY_HAND, log) if self.machine.driver == "manual" else log
-                raise CtlError("not_observed", message, hint=hint)
+                raise self._not_observed(request)
+
+    def _not_observed(self, request: str) -> CtlError:
+        message = f"this did not happen within {human_seconds(self._limit_s)}: {request}"
+        log = f"log: {self._local.log}" if self._local else READ_THE_LOG
+        hint = Advice(_BY_HAND, log) if self.machine.driver == "manual" else log
+        return CtlError("not_observed", message, hint=hint)
 
     def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         """Carry out one verb: print its command for a person, run its command, or act on a local process."""
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
         if self.machine.asks:
-            self._print(verb, values, "" if stdin is None else f" < {for_shell(str(stdin))}")
-        elif self._local is None or verb in {"load", "restore"}:
+            redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
+            self._print(verb, values, redirection)
+        elif self._local is None or verb in {"load", "restore"}:  # for these two, a local member has a script too
             self._run_verb(self.machine, verb, values, stdin)
-        elif verb == "stop":
-            self._local.stop()
+        else:
+            self._do_locally(self._local, verb, values["initial_cluster"])
+
+    def _do_locally(self, local: LocalMember, verb: str, initial_cluster: str) -> None:
+        """Carry out `stop`, `wipe` or `start` for a process of this machine."""
+        if verb == "stop":
+            local.stop()
         elif verb == "wipe":
-            self._show(self._local.wipe())
-        elif not self.machine.listens():  # the verb is `start`, which a killed run may have carried out already
-            self._show(f"$ {self._local.start(values['initial_cluster'])}")
+            self._show(local.wipe())
+        elif not self.machine.listens():  # a killed run may have started the member already
+            self._show(f"$ {local.start(initial_cluster)}")
 
     def _run_verb(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         run = self._run
@@ -355,10 +380,12 @@ class MemberDriver:
             words = self.machine.words(self._run.session, verb, values, self._report)
             say(printable(f"  $ {pod.over_ssh(words) if pod else shlex.join(words)}{redirection}"))
 
-    def _say(self, request: str) -> None:
+    def _ask_person(self, request: str) -> None:
+        """Print the request if a person operates this member."""
         if self.machine.asks:
             self._run.output.say(printable(f"please {request}"))
 
     def _show(self, line: str) -> None:
+        """Show a command or a line of its output, unless the line is part of a report."""
         if REPORT_LINE.match(line) is None:
             self._run.quote(line)

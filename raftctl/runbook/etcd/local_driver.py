@@ -57,8 +57,8 @@ class MemberProcess(msgspec.Struct, frozen=True):
         """Return an option, from the command line or its variable. With a --config-file, etcd reads only that file."""
         if self.file_options is not None:
             return self.file_options.get(name)
-        found = [value for word, value, _at in options_of(self.words[1:]) if word == name]
-        return found[-1] if found else self.variables.get(_variable(name))
+        values = [value for option, value, _at in options_of(self.words[1:]) if option == name]
+        return values[-1] if values else self.variables.get(_variable(name))
 
     def path(self, name: str) -> Path | None:
         value = self.option(name)
@@ -88,7 +88,8 @@ def joining(process: MemberProcess, initial_cluster: str) -> MemberProcess:
     Args:
         initial_cluster: `NAME=PEER-URL` of all members, separated by commas.
     """
-    # etcd needs the initial members only if it has no data, and `process_of` refuses to wipe a member with a file.
+    # A member with a --config-file stays as it is. `process_of` refuses to wipe such a member, so it has its data,
+    # and etcd needs the initial members only if it has none.
     if process.file_options is not None:
         return process
     words = _joining_words(process, initial_cluster)
@@ -134,23 +135,31 @@ def process_of(name: str, client_url: str, start: str | None, *, wipes: bool = F
     if not _is_of_this_machine(host):
         raise CtlError("refused", f"{name} does not run on this machine, but at {printable(client_url)}", hint=_INSTEAD)
     pid = _pid_at(port)
-    if pid is not None:
-        running = _with_its_file(_read(pid))
-        process = running if start is None else _restarted(name, running, start)
-    elif start is not None:
-        process = _with_its_file(MemberProcess(shlex.split(start), str(Path.home())))
-    else:
-        hint = Advice(f"write its command line into the context: start = 'etcd --name {name} …'", f"or {_INSTEAD}")
-        raise CtlError("refused", f"{name} is not a running process of yours, so its command line is unknown", hint=hint)
+    process = _intended_process(name, pid, start)
     if wipes and process.file_options is not None:
         raise CtlError(
             "refused", f"{name} reads its options from a file, which the driver local does not change", hint=_INSTEAD
         )
     if process.member_name != name:
-        place = f"the process at {printable(client_url)}" if pid is not None else "`start` in the context"
-        message = f"{place} is not the command line of the member {name}: {printable(shlex.join(process.words))}"
+        source = f"the process at {printable(client_url)}" if pid is not None else "`start` in the context"
+        message = f"{source} is not the command line of the member {name}: {printable(shlex.join(process.words))}"
         raise CtlError("refused", message, hint=_INSTEAD)
     return process
+
+
+def _intended_process(name: str, pid: int | None, start: str | None) -> MemberProcess:
+    """Return the process that `start` describes, or else the one that runs as `pid`.
+
+    Raises:
+        CtlError: `refused` if there is neither.
+    """
+    if pid is not None:
+        running = _with_its_file(_read_process(pid))
+        return running if start is None else _with_new_command_line(name, running, start)
+    if start is not None:
+        return _with_its_file(MemberProcess(words=shlex.split(start), folder=str(Path.home())))
+    hint = Advice(f"write its command line into the context: start = 'etcd --name {name} …'", f"or {_INSTEAD}")
+    raise CtlError("refused", f"{name} is not a running process of yours, so its command line is unknown", hint=hint)
 
 
 def _with_its_file(process: MemberProcess) -> MemberProcess:
@@ -159,11 +168,18 @@ def _with_its_file(process: MemberProcess) -> MemberProcess:
     Raises:
         CtlError: `refused` if the file cannot be read, or if the member would start as a cluster of its own.
     """
+    # While `file_options` is set, `option` does not look at the command line, which may name another file.
+    process = msgspec.structs.replace(process, file_options=None)
+    path = process.path("config-file")
+    if path is None:
+        return process
+    return msgspec.structs.replace(process, file_options=_options_in_file(path))
+
+
+def _options_in_file(path: Path) -> dict[str, str]:
+    """Return the name and the directories that a --config-file sets. The errors are those of `_with_its_file`."""
     import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
 
-    process = msgspec.structs.replace(process, file_options=None)
-    if (path := process.path("config-file")) is None:
-        return process
     try:
         with os_errors_as("refused", f"{path} cannot be read", hint=_INSTEAD):
             options = yaml.safe_load(read_bytes(path))
@@ -174,11 +190,10 @@ def _with_its_file(process: MemberProcess) -> MemberProcess:
     if options.get("force-new-cluster"):
         message = f"{path} has force-new-cluster, so the member would start as a cluster of its own"
         raise CtlError("refused", printable(message), hint="remove that option")
-    needed = {name: str(options[name]) for name in ("name", "data-dir", "wal-dir") if options.get(name)}
-    return msgspec.structs.replace(process, file_options=needed)
+    return {name: str(options[name]) for name in ("name", "data-dir", "wal-dir") if options.get(name)}
 
 
-def _restarted(name: str, running: MemberProcess, start: str) -> MemberProcess:
+def _with_new_command_line(name: str, running: MemberProcess, start: str) -> MemberProcess:
     """Return the process of a running member, with `start` as its new command line.
 
     Raises:
@@ -202,10 +217,10 @@ def _resolved(path: Path | None) -> Path | None:
 def _is_of_this_machine(host: str) -> bool:
     """Return whether a host is this machine. Only an address of this machine can be bound."""
     try:
-        found = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
+        addresses = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
         return False
-    for family, kind, _protocol, _name, address in found:
+    for family, kind, _protocol, _name, address in addresses:
         with socket.socket(family, kind) as probe, contextlib.suppress(OSError):
             probe.bind((address[0], 0))
             return True
@@ -218,8 +233,13 @@ def _pid_at(port: int) -> int | None:
     A process in a container is ignored, because its paths differ from ours.
     """
     sockets = listening_sockets(port)
-    pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()] if sockets else []
-    return next((pid for pid in pids if has_socket(pid, sockets) and _shares_our_namespaces(Path(f"/proc/{pid}"))), None)
+    if not sockets:
+        return None
+    pids = [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
+    for pid in pids:
+        if has_socket(pid, sockets) and _shares_our_namespaces(Path(f"/proc/{pid}")):
+            return pid
+    return None
 
 
 def _shares_our_namespaces(process: Path) -> bool:
@@ -229,22 +249,22 @@ def _shares_our_namespaces(process: Path) -> bool:
         return False
 
 
-def _read(pid: int) -> MemberProcess:
+def _read_process(pid: int) -> MemberProcess:
     """Return how a running process was started, as /proc shows it.
 
     Raises:
         CtlError: `unreachable` if the process has just exited.
     """
-    place = Path(f"/proc/{pid}")
+    proc = Path(f"/proc/{pid}")
     with os_errors_as("unreachable", f"process {pid} has exited", hint="run the command again"):
-        words = (place / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
-        variables = [part.partition(b"=") for part in (place / "environ").read_bytes().split(b"\0")]
-        output = (place / "fd" / "2").readlink()
+        words = (proc / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
+        variables = [part.partition(b"=") for part in (proc / "environ").read_bytes().split(b"\0")]
+        stderr = (proc / "fd" / "2").readlink()
         return MemberProcess(
             words=list(map(os.fsdecode, words)),
-            folder=str((place / "cwd").readlink()),
+            folder=str((proc / "cwd").readlink()),
             variables={os.fsdecode(name): os.fsdecode(value) for name, _, value in variables if name.startswith(b"ETCD_")},
-            log=str(output) if output.is_file() else None,
+            log=str(stderr) if stderr.is_file() else None,
         )
 
 
@@ -253,7 +273,7 @@ class LocalMember:
 
     def __init__(self, process: MemberProcess, client_url: str) -> None:
         self._process = process
-        self._port = (host_and_port(client_url) or ("", 0))[1]
+        _host, self._port = host_and_port(client_url) or ("", 0)
         self._started: subprocess.Popen[bytes] | None = None
 
     def stop(self) -> None:
@@ -273,7 +293,8 @@ class LocalMember:
             for how in (signal.SIGTERM, signal.SIGKILL):
                 with contextlib.suppress(ProcessLookupError):
                     signal.pidfd_send_signal(handle, how)
-                if select.select([handle], [], [], _STOP_S)[0]:
+                readable, _, _ = select.select([handle], [], [], _STOP_S)
+                if readable:  # a pidfd becomes readable when its process exits
                     return
         finally:
             os.close(handle)
@@ -287,10 +308,10 @@ class LocalMember:
         """
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         data = self._process.data_dir / "member"
-        log = self._process.path("wal-dir")
+        wal = self._process.path("wal-dir")
         moves = [(data, data.with_name(f"retired-{now}"))]
-        if log is not None:
-            moves.append((log, log.with_name(f"{log.name}.retired-{now}")))
+        if wal is not None:
+            moves.append((wal, wal.with_name(f"{wal.name}.retired-{now}")))
         done = []
         for source, target in moves:
             # The directory may be lost, or an interrupted run may have renamed it.

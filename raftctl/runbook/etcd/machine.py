@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -47,6 +47,7 @@ CONNECT_S: Final = 2.0
 DRIVERS_WORK: Final = "drivers-work"
 _CHECK_S: Final = 20.0
 _COMMENT: Final = re.compile(r"^ *#.*\n", re.MULTILINE)
+"""Matches a line of a script that has only a comment."""
 _ARGUMENTS: Final = {"start": "initial_cluster", "wipe": "retired", "load": "retired", "restore": "retired"}
 """For each verb that takes an argument, the placeholder whose value it takes."""
 
@@ -146,18 +147,21 @@ class Machine(msgspec.Struct, frozen=True):
             values: The placeholders that the run knows.
             report: The latest report of the machine, if any.
         """
-        argument = values.get(_ARGUMENTS.get(verb, ""), "")
+        argument = values.get(_ARGUMENTS[verb], "") if verb in _ARGUMENTS else ""
         if self.pod is not None:
             return self._words_for_pod(self.pod, verb, argument, report)
         if self.driver == "ssh":
             is_joining = "member_id" in values  # only a member that joins has a new id
             return self._words_for_ssh(session, verb, argument, is_joining=is_joining)
         if self.driver == "command":
-            place = self.place
-            known = {"node": self.node, "host": self.host, "name": place.name, "member_id": place.old_id, **values}
-            return verb_words(session.settings.node(self.node), self.node, verb, known)
+            return self._words_from_context(session, verb, values)
         directories = self.process.directories if self.process else ["DATA-DIR"]
         return ["sh", str(DATA_SCRIPT), verb, argument or "-", *directories]
+
+    def _words_from_context(self, session: Session, verb: str, values: Mapping[str, str]) -> list[str]:
+        defaults = {"node": self.node, "host": self.host, "name": self.place.name, "member_id": self.place.old_id}
+        placeholders = {**defaults, **values}
+        return verb_words(session.settings.node(self.node), self.node, verb, placeholders)
 
     def _words_for_pod(self, pod: StaticPod, verb: str, argument: str, report: MachineReport | None) -> list[str]:
         if verb == "stop":
@@ -230,10 +234,14 @@ def check_machines(session: Session, machines: Sequence[Machine]) -> dict[int, M
         return MachineReport(machine.run(words, "check", _CHECK_S, poll, lambda _line: None), machine.node)
 
     def has_check(machine: Machine) -> bool:
-        return not machine.asks and (machine.driver != "command" or session.settings.node(machine.node).check is not None)
+        if machine.asks:
+            return False
+        if machine.driver == "command":
+            return session.settings.node(machine.node).check is not None
+        return True
 
-    checked = {one.node: one for one in machines if has_check(one)}
-    return ask_each(lambda node: check(checked[node]), [*checked])
+    checkable = {one.node: one for one in machines if has_check(one)}
+    return ask_each(lambda node: check(checkable[node]), [*checkable])
 
 
 def drivers_work(
@@ -247,24 +255,34 @@ def drivers_work(
     wanted = "a working driver"
     failures = []
     for machine in machines:
-        report = reports.get(machine.node)
-        error = or_error(machine.judge, report, needs) if isinstance(report, MachineReport) else report
+        error = _failure_of(machine, reports.get(machine.node), needs)
         if error is not None:
             hint = error.hint or needs.if_unreachable
             failures.append(finding(DRIVERS_WORK, False, error.message, wanted, hint=hint, overridable=True))
     if failures:
         return failures
-    asked = [one.node for one in machines if one.asks]
-    lacking = [one.node for one in machines if not one.asks and one.node not in reports]
-    parts = []
-    if lacking:
-        parts.append(f"{node_list(lacking, 'has', 'have')} no `check` command in the context")
-    if asked:
-        parts.append(f"you operate {node_list(asked)} by hand, without --driver ssh")
-    if parts:
-        measured = f"not checked, because {' and '.join(parts)}"
-        return [warning(DRIVERS_WORK, measured, wanted, overridable=True)]
+    if reasons := _why_unchecked(machines, reports):
+        return [warning(DRIVERS_WORK, f"not checked, because {' and '.join(reasons)}", wanted, overridable=True)]
     return [finding(DRIVERS_WORK, True, f"checked for {node_list([*reports])}", wanted, overridable=True)]
+
+
+def _failure_of(machine: Machine, report: MachineReport | CtlError | None, needs: Needs) -> CtlError | None:
+    """Return the error of a machine's `check`, or of judging its report. A machine that was not checked has none."""
+    if isinstance(report, MachineReport):
+        return or_error(machine.judge, report, needs)
+    return report
+
+
+def _why_unchecked(machines: Sequence[Machine], checked: Container[int]) -> list[str]:
+    """Return a phrase for each reason why the `check` of some machines was not run."""
+    by_hand = [one.node for one in machines if one.asks]
+    without_command = [one.node for one in machines if not one.asks and one.node not in checked]
+    reasons = []
+    if without_command:
+        reasons.append(f"{node_list(without_command, 'has', 'have')} no `check` command in the context")
+    if by_hand:
+        reasons.append(f"you operate {node_list(by_hand)} by hand, without --driver ssh")
+    return reasons
 
 
 def try_drivers(run: Run, machines: Sequence[Machine], needs: Needs) -> None:
