@@ -55,10 +55,10 @@ class ClusterIdentity:
         self._known = recall(context) if context is not None and not named else None
         """The record of the cluster that was last reached."""
         self.id = named or (self._known.id if self._known is not None else "")
-        self._remembered = self.id
+        self._saved_id = self.id
         """The id that the context's record has on disk. The user is told when it changes."""
         self._report = report
-        self._mixed = ""
+        self._division = ""
         """A text that names the endpoints' clusters, if they are divided and nothing decides between them; else empty."""
         self.is_final = self._is_named
         """Whether not even a successor may take the place of the cluster."""
@@ -82,16 +82,17 @@ class ClusterIdentity:
             statuses: The status at each URL.
             is_sure: Whether to remember the cluster beyond this process.
         """
-        founded = formed_and_valid(statuses)
-        ids = [status.cluster_id for status in founded.values()]
-        if not ids or self.is_final:
+        formed = formed_and_valid(statuses)
+        if not formed or self.is_final:
             return
-        if self.id not in ids:
-            if self.id and not self._is_recreated(founded):
+        is_id_reported = any(status.cluster_id == self.id for status in formed.values())
+        if not is_id_reported:
+            may_choose = not self.id or self._is_successor(formed)
+            if not may_choose:
                 return
-            self._choose_by_majority(founded)
-        if not self._mixed:
-            of_this_cluster = {url: status for url, status in founded.items() if status.cluster_id == self.id}
+            self._choose_by_majority(formed)
+        if not self._division:
+            of_this_cluster = {url: status for url, status in formed.items() if status.cluster_id == self.id}
             self._remember(of_this_cluster, is_sure=is_sure)
 
     def _choose_by_majority(self, statuses: Mapping[str, NodeStatus]) -> None:
@@ -103,14 +104,14 @@ class ClusterIdentity:
         votes = confirmed or [status.cluster_id for status in statuses.values()]
         self.id = max(votes, key=votes.count)
         has_majority = 2 * votes.count(self.id) > len(votes)
-        self._mixed = "" if has_majority else _shown(statuses)
+        self._division = "" if has_majority else _clusters_text(statuses)
 
     def adopt(self, statuses: Mapping[str, NodeStatus]) -> None:
         """Remember the single cluster of these endpoints, in place of any cluster that was known before."""
         self.id = next(iter(statuses.values())).cluster_id
         self._remember(statuses, is_sure=True)
 
-    def _is_recreated(self, statuses: Mapping[str, NodeStatus]) -> bool:
+    def _is_successor(self, statuses: Mapping[str, NodeStatus]) -> bool:
         """Return whether another cluster of the same name has replaced the known cluster.
 
         After a recovery, the new cluster reports that it continues the old cluster. After a restore, the new
@@ -121,35 +122,39 @@ class ClusterIdentity:
             return False
         if all(known.id in status.continues for status in statuses.values()):
             return True
-        before = {host_and_port(url): node for url, node in known.nodes.items()}
-        at_known_places = {url: status for url, status in statuses.items() if host_and_port(url) in before}
-        if not at_known_places:
+        former_ids = {host_and_port(url): node for url, node in known.nodes.items()}
+        at_former_addresses = {url: status for url, status in statuses.items() if host_and_port(url) in former_ids}
+        if not at_former_addresses:
             return False
-        return all(status.node_id == before[host_and_port(url)] for url, status in at_known_places.items())
+        return all(status.node_id == former_ids[host_and_port(url)] for url, status in at_former_addresses.items())
 
     def _remember(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool) -> None:
         """Remember the cluster with all its members, because any member may be the only one to survive."""
         newest = max(statuses.values(), key=lambda status: status.membership.order)
         members = {address.management: node for node, address in newest.membership.nodes.items() if address.management}
         answered = {url: status.node_id for url, status in statuses.items()}
-        known = self._known
-        if known is not None and known.id == self.id:
-            self._known = msgspec.structs.replace(known, name=newest.cluster, nodes=known.nodes | members | answered)
-        else:
-            # A successor that began empty, and not from a backup or a recovery, lacks the old cluster's data.
-            lost = known.id if known is not None and not has_predecessor(newest.term) else ""
-            self._known = KnownCluster(id=self.id, name=newest.cluster, nodes=members | answered, lost=lost)
-        if self._context is None or not is_sure:
+        self._known = self._updated_record(newest, members | answered)
+        if self._context is not None and is_sure:
+            self._save(self._context, self._known)
+
+    def _updated_record(self, newest: NodeStatus, ids_by_url: dict[str, int]) -> KnownCluster:
+        """Return the record of the expected cluster: the earlier record with these nodes added, or a new record."""
+        earlier = self._known
+        if earlier is not None and earlier.id == self.id:
+            return msgspec.structs.replace(earlier, name=newest.cluster, nodes=earlier.nodes | ids_by_url)
+        # A successor that began empty, and not from a backup or a recovery, lacks the old cluster's data.
+        lost_id = earlier.id if earlier is not None and not has_predecessor(newest.term) else ""
+        return KnownCluster(id=self.id, name=newest.cluster, nodes=ids_by_url, lost=lost_id)
+
+    def _save(self, context: str, record: KnownCluster) -> None:
+        """Write the context's record to disk, and tell the user if it names another cluster than before."""
+        is_saved = remember(context, record)
+        if not is_saved or self._saved_id == self.id:
             return
-        if remember(self._context, self._known) and self._remembered != self.id:
-            self._remembered = self.id
-            self._report(
-                f"context {printable(self._context)} now belongs to cluster {printable(newest.cluster)} (id {self.id})"
-            )
-            if self._known.lost:
-                self._report(
-                    Advice(f"this cluster began empty, without the data of cluster {self._known.lost[:8]}", see("doctor"))
-                )
+        self._saved_id = self.id
+        self._report(f"context {printable(context)} now belongs to cluster {printable(record.name)} (id {self.id})")
+        if record.lost:
+            self._report(Advice(f"this cluster began empty, without the data of cluster {record.lost[:8]}", see("doctor")))
 
     @property
     def former_members(self) -> Mapping[str, int]:
@@ -186,12 +191,12 @@ class ClusterIdentity:
         Raises:
             CtlError: The endpoints belong to several clusters, and nothing says which cluster to use.
         """
-        if self._mixed:
-            message = f"the endpoints belong to different clusters: {self._mixed}; nothing was sent"
+        if self._division:
+            message = f"the endpoints belong to different clusters: {self._division}; nothing was sent"
             raise CtlError("other_cluster", message, hint="name endpoints of one cluster only: -e URL, or in the context")
 
 
-def _shown(statuses: Mapping[str, NodeStatus]) -> str:
+def _clusters_text(statuses: Mapping[str, NodeStatus]) -> str:
     """Return a text that names each cluster once, with one of the cluster's endpoints."""
     first: dict[str, str] = {}
     for url, status in statuses.items():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 import msgspec
@@ -29,7 +29,7 @@ def follow_members(context: str, before: Mapping[str, str], after: Mapping[str, 
 
     entry = read_config().contexts.get(context)
     if entry is not None and after and _following(entry, before, after) != entry:
-        change_context(context, lambda now: _following(now, before, after))
+        change_context(context, lambda current: _following(current, before, after))
 
 
 def context_with(settings: Settings) -> str | None:
@@ -38,10 +38,10 @@ def context_with(settings: Settings) -> str | None:
     if not flags.endpoint or flags.context or flags.cert or flags.token_file:
         return None
     with suppress(CtlError):
-        typed = set(map(host_and_port, settings.endpoints))
+        given_addresses = _addresses(settings.endpoints)
         for name, entry in read_config().contexts.items():
             has_credentials = entry.cert or entry.token_file
-            if has_credentials and not typed.isdisjoint(map(host_and_port, urls_in(" ".join(entry.endpoints)))):
+            if has_credentials and given_addresses & _addresses(urls_in(" ".join(entry.endpoints))):
                 return name
     return None
 
@@ -52,14 +52,21 @@ def _following(entry: ContextEntry, old: Mapping[str, str], new: Mapping[str, st
     Other endpoints stay, such as a balancer. A context that names no member directly gets no member
     addresses.
     """
-    old_places = set(map(host_and_port, old.values()))
-    new_places = set(map(host_and_port, new.values()))
-    places_of = {endpoint: set(map(host_and_port, urls_in(endpoint))) for endpoint in entry.endpoints}
-    named = {place for places in places_of.values() for place in places}
-    if named.isdisjoint(old_places | new_places):
+    old_addresses = _addresses(old.values())
+    new_addresses = _addresses(new.values())
+    # One endpoint of a context may hold several URLs.
+    addresses_of = {endpoint: _addresses(urls_in(endpoint)) for endpoint in entry.endpoints}
+    in_context = {address for addresses in addresses_of.values() for address in addresses}
+    if in_context.isdisjoint(old_addresses | new_addresses):
         return entry
-    gone = old_places - new_places
-    arrived = [url for node, url in new.items() if url != old.get(node)]
-    endpoints = [endpoint for endpoint, places in places_of.items() if places - gone]
-    endpoints += [url for url in arrived if url and host_and_port(url) not in named]
+    given_up = old_addresses - new_addresses
+    kept = [endpoint for endpoint, addresses in addresses_of.items() if not addresses.issubset(given_up)]
+    changed_urls = [url for node, url in new.items() if url != old.get(node)]
+    added = [url for url in changed_urls if url and host_and_port(url) not in in_context]
+    endpoints = kept + added
     return msgspec.structs.replace(entry, endpoints=tuple(endpoints or new.values()))
+
+
+def _addresses(urls: Iterable[str]) -> set[tuple[str, int] | None]:
+    """Return the host and port of each URL."""
+    return set(map(host_and_port, urls))

@@ -97,8 +97,9 @@ class Discovery:
 
         earlier_id = self.identity.id
         answers = self._of_one_cluster(answers)
-        # If the expected cluster has just changed, the members of the wrong cluster may have been polled.
-        if self.identity.id != earlier_id and (earlier_id or self.strangers):
+        # The members of the wrong cluster may have been polled, if another cluster was expected or has answered.
+        has_cluster_changed = self.identity.id != earlier_id
+        if has_cluster_changed and (earlier_id or self.strangers):
             return self.observe(full_timeout_for=full_timeout_for)
 
         via = self._through_balancers(answers)
@@ -109,7 +110,7 @@ class Discovery:
         missing = {url: node for url, node in homes.items() if node not in answering_ids}
         # A member that has answered at another URL need not answer at its own.
         optional_homes = [url for url in homes if url not in missing and url not in self.endpoints]
-        answers = {url: answer for url, answer in answers.items() if not (url in optional_homes and _is_silent(answer))}
+        answers = _without_silent(answers, among=optional_homes)
 
         if self._http.has_time and _silent_leader(answers, members) is not None:
             answers = self._of_one_cluster(answers | self._ask_again(answers, via))  # by now another node may lead
@@ -151,11 +152,11 @@ class Discovery:
         full_timeout_for: Container[int],
     ) -> list[str]:
         """Return the silent URLs that still get the full timeout. `missing` has the id of each silent member by URL."""
-        leader = _silent_leader(answers, members)
+        leader_url = _silent_leader(answers, members)
         silent = [url for url, answer in answers.items() if _is_silent(answer)]
         if full_timeout_for is ALL_NODES:  # the endpoints have had the full timeout already
             silent = [url for url in silent if url not in self.endpoints]
-        return [url for url in silent if url == leader or missing.get(url, 0) in full_timeout_for]
+        return [url for url in silent if url == leader_url or missing.get(url, 0) in full_timeout_for]
 
     def _note_who_answers(self, answers: Mapping[str, Answer], via: Container[str]) -> None:
         for url, answer in answers.items():
@@ -184,12 +185,8 @@ class Discovery:
         via: dict[str, str] = {}
         for endpoint, first in statuses.items():
             search = Search(self._http, endpoint + _STATUS, len(homes), is_balancer=endpoint in self.balancers)
-            while missing and (reply := search.next(str(first.node_id))) is not None:
-                answer = self._answer(reply, endpoint)
-                status, _raw = answer
-                if isinstance(status, CtlError) or status.cluster != first.cluster or status.node_id not in missing:
-                    continue
-                home = missing.pop(status.node_id)
+            for node, answer in self._find_members(search, endpoint, first, wanted=missing).items():
+                home = missing.pop(node)
                 self._closed[home + _STATUS] = _error_of(answers[home])
                 answers[home] = answer
                 via[home] = endpoint
@@ -198,6 +195,18 @@ class Discovery:
                 for home in missing.values():
                     answers[home] = _not_found_behind(endpoint, search.tries, answers[home])
         return via
+
+    def _find_members(self, search: Search, endpoint: str, first: NodeStatus, wanted: Iterable[int]) -> dict[int, Answer]:
+        """Return the answer of each wanted member that the endpoint leads to. `first` is the endpoint's first answer."""
+        still_wanted = set(wanted)
+        found: dict[int, Answer] = {}
+        while still_wanted and (reply := search.next(str(first.node_id))) is not None:
+            answer = self._answer(reply, endpoint)
+            status, _raw = answer
+            if isinstance(status, NodeStatus) and status.cluster == first.cluster and status.node_id in still_wanted:
+                still_wanted.remove(status.node_id)
+                found[status.node_id] = answer
+        return found
 
     def _ask_for_informed_node(self, answers: dict[str, Answer]) -> None:
         """If no node that answered knows a leader, search behind the endpoints for a node that knows one.
@@ -209,24 +218,28 @@ class Discovery:
         if any(map(_knows_leader, statuses.values())):
             return
         for endpoint, first in statuses.items():
-            if endpoint not in self.endpoints or _names_address(first, endpoint):
+            may_be_balancer = endpoint in self.endpoints and not _names_address(first, endpoint)
+            if may_be_balancer:
+                self._search_for_informed_node(endpoint, first, answers)
+
+    def _search_for_informed_node(self, endpoint: str, first: NodeStatus, answers: dict[str, Answer]) -> None:
+        """Search behind one endpoint, whose first answer was `first`, and store what is found in `answers`."""
+        search = Search(self._http, endpoint + _STATUS, nodes=1, is_balancer=endpoint in self.balancers)
+        best = first
+        while not _knows_leader(best) and (reply := search.next(str(first.node_id))) is not None:
+            answer = self._answer(reply, endpoint)
+            status, _raw = answer
+            if isinstance(status, CtlError) or status.cluster != best.cluster:
                 continue
-            search = Search(self._http, endpoint + _STATUS, 1, is_balancer=endpoint in self.balancers)
-            best = first
-            while not _knows_leader(best) and (reply := search.next(str(first.node_id))) is not None:
-                answer = self._answer(reply, endpoint)
-                status, _raw = answer
-                if isinstance(status, CtlError) or status.cluster != best.cluster:
-                    continue
-                if status.membership.order >= best.membership.order:
-                    best = status
-                    answers[endpoint] = answer
-            if search.is_balancer:
-                self.balancers.add(endpoint)
-            if search.tries:
-                homes = _ids_by_url(best.membership.nodes)
-                unasked = [url for url, node in homes.items() if url not in answers and node != best.node_id]
-                answers |= self._ask_all(unasked, self._http.poll_timeout_s)
+            if status.membership.order >= best.membership.order:
+                best = status
+                answers[endpoint] = answer
+        if search.is_balancer:
+            self.balancers.add(endpoint)
+        if search.tries:
+            homes = _ids_by_url(best.membership.nodes)
+            unasked = [url for url, node in homes.items() if url not in answers and node != best.node_id]
+            answers |= self._ask_all(unasked, self._http.poll_timeout_s)
 
     def may_hide_nodes(self) -> bool:
         """Return whether an endpoint that answers is not a member's own URL, and so may be a balancer.
@@ -253,9 +266,10 @@ class Discovery:
         self.strangers = {
             url: why for url, (why, _raw) in judged.items() if isinstance(why, CtlError) and why.code == "other_cluster"
         }
-        own = [answer for url, answer in answers.items() if url not in self.strangers]
-        named = {*self.endpoints, *_ids_by_url(_members(own))}
-        return {url: answer for url, answer in judged.items() if url not in self.strangers or url in named}
+        # A stranger keeps its row only at a URL where a node of the expected cluster should be.
+        own_answers = [answer for url, answer in answers.items() if url not in self.strangers]
+        expected_urls = {*self.endpoints, *_ids_by_url(_members(own_answers))}
+        return {url: answer for url, answer in judged.items() if url not in self.strangers or url in expected_urls}
 
     def _learn(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
         """Record the cluster that the endpoints belong to."""
@@ -273,16 +287,19 @@ class Discovery:
         """
         if self.identity.must_be_learned(len(self.endpoints)):
             statuses, has_majority = self._ask_until_majority()
-            for url in self.endpoints:
-                if url in statuses:
-                    self.known.note(url, is_silent=False)
-                elif statuses:
-                    self.known.move_to_end(url)  # it was not awaited, so it may only be slower
-                else:
-                    self.known.note(url, is_silent=True)
+            self._note_who_was_quick(statuses)
             self._learn(statuses, is_sure=has_majority)
             self.strangers = misplaced(statuses, self.identity.meant)
         self.identity.check_is_one()
+
+    def _note_who_was_quick(self, statuses: Mapping[str, NodeStatus]) -> None:
+        for url in self.endpoints:
+            if url in statuses:
+                self.known.note(url, is_silent=False)
+            elif statuses:
+                self.known.move_to_end(url)  # it was not awaited, so it may only be slower
+            else:
+                self.known.note(url, is_silent=True)
 
     def _ask_until_majority(self) -> tuple[dict[str, NodeStatus], bool]:
         """Return the statuses of the quickest endpoints, and whether most endpoints have reported the same cluster."""
@@ -291,8 +308,8 @@ class Discovery:
         )
         asking.add(self.endpoints)
         statuses: dict[str, NodeStatus] = {}
-        while (came := asking.next(ALONE_S if statuses else None)) is not None:
-            url, reply = came
+        while (arrival := asking.next(ALONE_S if statuses else None)) is not None:
+            url, reply = arrival
             status, _raw = self._answer(reply, url)
             if isinstance(status, CtlError):
                 continue
@@ -339,35 +356,36 @@ class Discovery:
         asking = ParallelCalls(ask)
         asking.add(asked)
         answers: dict[str, Answer] = {}
-        # These three follow the answers so far. Both mappings have the node id by URL.
-        current_homes: Mapping[str, int] = {}
-        homes_to_try: Mapping[str, int] = {}
-        answering_ids: set[int] = set()
-
-        def is_needed(url: str, homes: Mapping[str, int]) -> bool:
-            """Return whether a URL is an endpoint, or is the home of a node that has not answered anywhere."""
-            if url in self.endpoints:
-                return True
-            node = homes.get(url)
-            return bool(node) and node not in answering_ids
-
-        while any(is_needed(url, homes_to_try) for url in asked if url not in answers):
-            if (came := asking.next()) is None:
+        awaited = self.endpoints
+        while any(url not in answers for url in awaited):
+            if (arrival := asking.next()) is None:
                 break
-            replying_url, reply = came
+            replying_url, reply = arrival
             answers[replying_url] = self._answer(reply, replying_url)
-            own_answers = _reject_foreign(answers, self.identity.meant).values()
-            current_homes = _ids_by_url(_members(own_answers))
-            answering_ids = _answering_ids(own_answers)
-            # Nodes that know no members may have lost their disks, so try the members that were known earlier.
-            homes_to_try = self.identity.former_members if answering_ids and not current_homes else current_homes
-            unasked = [url for url in homes_to_try if url not in asked and is_needed(url, homes_to_try)]
+            awaited = self._urls_to_await(answers)
+            unasked = [url for url in awaited if url not in asked]
             asking.add(unasked)
             asked += unasked
 
-        answering_homes = current_homes.keys() & _statuses(answers).keys()
-        kept = [url for url in asked if is_needed(url, current_homes) or url in answering_homes]
-        return {url: answers[url] for url in kept if url in answers}
+        reported = self._urls_to_report(answers)
+        return {url: answers[url] for url in asked if url in answers and url in reported}
+
+    def _urls_to_await(self, answers: Mapping[str, Answer]) -> list[str]:
+        """Return the endpoints, and the home of each member that has not answered anywhere so far."""
+        own_answers = _reject_foreign(answers, self.identity.meant).values()
+        answering_ids = _answering_ids(own_answers)
+        homes: Mapping[str, int] = _ids_by_url(_members(own_answers))
+        if answering_ids and not homes:
+            # Nodes that know no members may have lost their disks, so try the members that were known earlier.
+            homes = self.identity.former_members
+        return [*self.endpoints, *_homes_of_others(homes, answering_ids)]
+
+    def _urls_to_report(self, answers: Mapping[str, Answer]) -> set[str]:
+        """Return the endpoints and the members' homes, except a home without a status whose member has answered elsewhere."""
+        own_answers = _reject_foreign(answers, self.identity.meant).values()
+        homes = _ids_by_url(_members(own_answers))
+        homes_with_status = homes.keys() & _statuses(answers).keys()
+        return {*self.endpoints, *homes_with_status, *_homes_of_others(homes, _answering_ids(own_answers))}
 
     @property
     def may_wait(self) -> bool:
@@ -423,10 +441,10 @@ class Discovery:
         }
         self._homes = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
         # If only balancers lead to the members, a silent member will return behind them too.
-        answering = {node.management for node in observed.nodes if node.status}
-        if answering and answering <= self.balancers:
-            silent = [node for node in self._homes if observed.status(node) is None]
-            self.urls |= dict.fromkeys(silent, min(answering))
+        answering_urls = {node.management for node in observed.nodes if node.status}
+        if answering_urls and answering_urls <= self.balancers:
+            any_balancer = min(answering_urls)
+            self.urls |= {node: any_balancer for node in self._homes if observed.status(node) is None}
         self._leader = observed.leader_id
         self.known.leader = self.urls.get(self._leader or 0)
         self._has_polled = True
@@ -451,12 +469,13 @@ class Discovery:
         leader = problem.leader if problem is not None else None
         if leader is None:
             raise failure(reply, "the node")
-        if not self._is_known(leader.management):
-            self._trust_addresses_of(_members(self._ask_all([replying_url], self._http.poll_timeout_s).values()))
-        if not self._is_known(leader.management):
+        if not self._is_trusted(leader.management):
+            answers = self._ask_all([replying_url], self._http.poll_timeout_s)
+            self._trust_addresses_of(_members(answers.values()))
+        if not self._is_trusted(leader.management):
             self.observe()
         url = self.urls.get(leader.id, self._http.as_asked(leader.management or ""))
-        if not self._is_known(url):
+        if not self._is_trusted(url):
             raise CtlError(
                 "not_leader",
                 f"node {leader.id} is reported as the leader at {printable(url) or '?'}, but no endpoint lists a member at that address",
@@ -466,7 +485,7 @@ class Discovery:
         self.urls[leader.id] = url.rstrip("/")
         return self._own_url(leader.id, self.urls[leader.id])
 
-    def _is_known(self, url: str | None) -> bool:
+    def _is_trusted(self, url: str | None) -> bool:
         return url is not None and host_and_port(url) in self._trusted_addresses
 
     def url_of(self, node: int) -> str:
@@ -519,6 +538,10 @@ def _is_silent(answer: Answer) -> bool:
     return isinstance(status, CtlError) and status.code == "unreachable"
 
 
+def _without_silent(answers: Mapping[str, Answer], *, among: Container[str]) -> dict[str, Answer]:
+    return {url: answer for url, answer in answers.items() if not (url in among and _is_silent(answer))}
+
+
 def _error_of(silent: Answer) -> CtlError:
     return cast("CtlError", silent[0])
 
@@ -569,6 +592,11 @@ def _answering_ids(answers: Iterable[Answer]) -> set[int]:
     return {status.node_id for status, _raw in answers if not isinstance(status, CtlError)}
 
 
+def _homes_of_others(homes: Mapping[str, int], nodes: Container[int]) -> list[str]:
+    """Return the URLs in `homes` that have a node id, and belong to none of `nodes`."""
+    return [url for url, node in homes.items() if node and node not in nodes]
+
+
 def _are_of_different_nodes(one: Answer, other: Answer) -> bool:
     """Return whether both answers are statuses, and have different node ids."""
     return len(_answering_ids([one, other])) == 2
@@ -576,7 +604,7 @@ def _are_of_different_nodes(one: Answer, other: Answer) -> bool:
 
 def _reports(
     answers: Mapping[str, Answer],
-    names: Mapping[str, int],
+    missing: Mapping[str, int],
     members: Mapping[int, Address],
     via: Mapping[str, str],
 ) -> list[NodeReport]:
@@ -586,25 +614,24 @@ def _reports(
     with the id of another node.
 
     Args:
-        names: The member id by URL.
+        missing: The id of each member that has not answered, by its home.
         via: The balancer through which the answer of a URL came.
     """
     rows: dict[int, NodeReport] = {}
-    nameless: list[NodeReport] = []
+    without_id: list[NodeReport] = []
     for url, (answer, raw) in answers.items():
-        node_id = names.get(url) if isinstance(answer, CtlError) else answer.node_id
+        node_id = missing.get(url) if isinstance(answer, CtlError) else answer.node_id
         raft = members[node_id].raft if node_id is not None and node_id in members else ""
         if isinstance(answer, CtlError):
             error = NodeError(_code(answer), answer.message, answer.hint, str(answer.measured.get("cause", "")))
             report = NodeReport(node_id=node_id, management=url, raft=raft, error=error)
         else:
             report = NodeReport(node_id=node_id, management=via.get(url, url), raft=raft, status=answer, raw=raw)
-        earlier_row = rows.get(report.node_id or 0)
-        if report.node_id is None:
-            nameless.append(report)
-        elif earlier_row is None or earlier_row.status is None:
-            rows[report.node_id] = report
-    return [rows[node_id] for node_id in sorted(rows)] + nameless
+        if node_id is None:
+            without_id.append(report)
+        elif node_id not in rows or rows[node_id].status is None:  # the first row with a status stays
+            rows[node_id] = report
+    return [rows[node_id] for node_id in sorted(rows)] + without_id
 
 
 def _code(error: CtlError) -> str:

@@ -66,7 +66,7 @@ class EndpointSelector:
     def __init__(self, urls: Sequence[str], known: EndpointHistory, probe: Callable[[str], CtlError | None]) -> None:
         self.silent: dict[str, CtlError] = {}
         """Endpoints that did not answer during this request, and why. `EndpointHistory` outlasts the request."""
-        self._left = list(urls)
+        self._untried = list(urls)
         self._known = known
         self._asking = ParallelCalls(probe)
         self._probed: set[str] = set()
@@ -76,19 +76,19 @@ class EndpointSelector:
 
     def next(self) -> str | None:
         """Return the next endpoint, or None if every endpoint was tried or does not answer."""
-        while self._left:
+        while self._untried:
             if (chosen := self._take_ready()) is not None:
                 return chosen
-            first = self._left[0]
+            first = self._untried[0]
             # After any sign of trouble, waiting for the first endpoint alone would only lose time.
             if self.silent or first in self._known.unanswered:
                 self._probes_all = True
             if self._probes_all:
-                self._probe(self._left)
+                self._start_probes(self._untried)
                 if not self._await_probe(None):
                     return None
             else:
-                self._probe([first])
+                self._start_probes([first])
                 if not self._await_probe(ALONE_S):
                     self._probes_all = True
         return None
@@ -99,14 +99,14 @@ class EndpointSelector:
         The first endpoint is preferred. Once that has had its time alone, any endpoint that has answered is taken,
         and later requests try the first endpoint last.
         """
-        first = self._left[0]
+        first = self._untried[0]
         if not self._has_choice or first in self._known.answered:
-            return self._left.pop(0)
-        ready = [url for url in self._left if url in self._known.answered]
+            return self._untried.pop(0)
+        ready = [url for url in self._untried if url in self._known.answered]
         if not ready or not self._probes_all:
             return None
         self._known.move_to_end(first)
-        self._left.remove(ready[0])
+        self._untried.remove(ready[0])
         return ready[0]
 
     def reach(self, url: str) -> None:
@@ -115,31 +115,32 @@ class EndpointSelector:
         Raises:
             CtlError: `unreachable` if the endpoint does not answer. The caller may then try another endpoint.
         """
-
-        def is_undecided() -> bool:
-            return url not in self._known.answered and url not in self.silent
-
-        if self._has_choice and is_undecided():
-            self._probe([url])
-        while url in self._probed and is_undecided() and self._await_probe(None):
-            pass
+        if self._has_choice and self._is_undecided(url):
+            self._start_probes([url])
+        while url in self._probed and self._is_undecided(url):
+            has_result = self._await_probe(None)  # the result may be that of another endpoint
+            if not has_result:
+                break
         if url in self.silent:
             raise self.silent[url]
 
-    def _probe(self, urls: Sequence[str]) -> None:
-        fresh = [url for url in urls if url not in self._probed and url not in self._known.answered]
-        self._probed.update(fresh)
-        self._asking.add(fresh)
+    def _is_undecided(self, url: str) -> bool:
+        return url not in self._known.answered and url not in self.silent
+
+    def _start_probes(self, urls: Sequence[str]) -> None:
+        unprobed = [url for url in urls if url not in self._probed and url not in self._known.answered]
+        self._probed.update(unprobed)
+        self._asking.add(unprobed)
 
     def _await_probe(self, within_s: float | None) -> bool:
         """Wait for the result of a probe. Return False if no result arrived within `within_s`."""
-        came = self._asking.next(within_s)
-        if came is None:
+        arrival = self._asking.next(within_s)
+        if arrival is None:
             return False
-        url, error = came
+        url, error = arrival
         self._known.note(url, is_silent=error is not None)
         if error is not None:
             self.silent[url] = error
-            if url in self._left:
-                self._left.remove(url)
+            if url in self._untried:
+                self._untried.remove(url)
         return True

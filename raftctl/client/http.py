@@ -36,7 +36,7 @@ from raftctl.deadline import Deadline
 from raftctl.errors import IS_IT_THERE, CtlError
 from raftctl.text import printable
 
-_OURS: Final = {"user-agent": "raftctl", "accept": "application/json"}
+_DEFAULT_HEADERS: Final = {"user-agent": "raftctl", "accept": "application/json"}
 _PROBE: Final = "/livez"
 """The path of a probe. It needs no authentication, so no token has to be sent there."""
 _POLLS: Final = ("/v1/status", _PROBE)
@@ -51,6 +51,12 @@ class NoTimeLeftError(CtlError):
 
     def __init__(self, message: str, option: str) -> None:
         super().__init__("unreachable", message, hint=f"use a longer {option}")
+
+
+class _Ending:
+    """How a request has ended, as the words before the duration in the line of --verbose."""
+
+    words = "interrupted, after"
 
 
 @dataclass(kw_only=True, repr=False)
@@ -79,7 +85,7 @@ class Http:
         self._stamps: object = None
         """The stamps of the certificate files in use, by which a replaced file is detected."""
         self._transport = Transport(direct=self.tls.direct)
-        self._has_answered: set[str] = set()
+        self._answered_polls: set[str] = set()
         """The URLs of the polls that have been answered so far."""
         self.cluster = ""
         """The id of the cluster that requests are for. Nodes of other clusters refuse the requests. Polls carry no id."""
@@ -130,14 +136,19 @@ class Http:
         all_headers = self._headers(url, headers)
         if method != "GET":
             all_headers |= self._audit_headers(url)
+
         limit_s = self.request_timeout_s if within_s is None else within_s
         connect_timeout_s = min(limit_s, left_s)
         timeout_s = min(limit_s + wait_s, left_s)
-        cut_by = self.deadline.option if self._is_cut_short(url, timeout_s, left_s) else None
+        cutting_option = self.deadline.option if self._is_cut_short(url, timeout_s, left_s) else None
+
         tls = None if is_plain(url) else self._context
         begun = time.monotonic()
-        track = self.changes.track(method, url)
-        with track as answered, self._translated_errors(method, url, cut_by), self._shown(method, url) as outcome:
+        with (
+            self.changes.track(method, url) as note_reply,
+            self._translated_errors(method, url, cutting_option),
+            self._traced(method, url) as ending,
+        ):
             reply = self._transport.send(
                 method,
                 url,
@@ -148,13 +159,17 @@ class Http:
                 tls=tls,
                 most_s=math.inf if self.deadline.is_default else left_s,
             )
-            outcome.append(f"{reply.status} in")
-            answered(reply.status)
-        size_bytes = len(body or b"") + len(reply.body)
-        self.deadline.excuse(min(time.monotonic() - begun, transfer_s(size_bytes)))
+            ending.words = f"{reply.status} in"
+            note_reply(reply.status)
+        self._excuse_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
         if url.endswith(_POLLS):
-            self._has_answered.add(url)
+            self._answered_polls.add(url)
         return reply
+
+    def _excuse_transfer(self, begun: float, *, size_bytes: int) -> None:
+        """Keep the time in which large bodies have travelled from counting against a default deadline."""
+        took_s = time.monotonic() - begun
+        self.deadline.excuse(min(took_s, transfer_s(size_bytes)))
 
     def _is_cut_short(self, url: str, timeout_s: float, left_s: float) -> bool:
         """Return whether the deadline leaves a request so little time that a missing reply proves nothing.
@@ -163,8 +178,11 @@ class Http:
         """
         if timeout_s < _ENOUGH_S and left_s < self.request_timeout_s:
             return True
-        is_shortened = left_s / 2 <= timeout_s < self.request_timeout_s  # `full_timeout_s` is half of the time left
-        return is_shortened and url in self._has_answered
+        # A poll gets at most half of the time left (`full_timeout_s`). So a timeout of at least that much was set by
+        # the deadline, and a smaller one was chosen by the caller.
+        is_set_by_deadline = timeout_s >= left_s / 2
+        is_shortened = is_set_by_deadline and timeout_s < self.request_timeout_s
+        return is_shortened and url in self._answered_polls
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
         """Return the error of a request that was not sent."""
@@ -175,27 +193,25 @@ class Http:
         return CtlError("out_of_time", f"{method} {url} was not sent: {over}", hint=f"use a longer {option}")
 
     @contextmanager
-    def _shown(self, method: str, url: str) -> Iterator[list[str]]:
+    def _traced(self, method: str, url: str) -> Iterator[_Ending]:
         """With --verbose, print a line such as `GET URL -> 200 in 3 ms`, however the request ends.
 
-        If the request succeeds, the caller appends the words before the duration (here `200 in`) to the
-        yielded list.
+        If the request succeeds, the caller sets the words of the ending, here `200 in`.
         """
         begun = time.monotonic()
-        outcome: list[str] = []
+        ending = _Ending()
         try:
-            yield outcome
+            yield ending
         except (NotSentError, NoReplyError) as error:
-            outcome.append(f"{printable(str(error))}, after")
+            ending.words = f"{printable(str(error))}, after"
             raise
         finally:
             if self.verbose:
                 took_ms = (time.monotonic() - begun) * 1000
-                ending = outcome[0] if outcome else "interrupted, after"
-                sys.stderr.write(f"{method} {url} -> {ending} {took_ms:.0f} ms\n")
+                sys.stderr.write(f"{method} {url} -> {ending.words} {took_ms:.0f} ms\n")
 
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
-        all_headers = {**_OURS, **(headers or {})}
+        all_headers = {**_DEFAULT_HEADERS, **(headers or {})}
         if self.cluster and not url.endswith(_POLLS):
             all_headers["x-raft-cluster"] = self.cluster
         if self.token is not None and not url.endswith(_PROBE):
@@ -227,11 +243,11 @@ class Http:
         """
         url = self.as_asked(url)
         tls = None if is_plain(url) else self._context
-        with self._translated_errors("GET", url), self._shown("GET", url) as outcome:
+        with self._translated_errors("GET", url), self._traced("GET", url) as ending:
             yield from self._transport.stream(
                 url, self._headers(url, headers), connect_timeout_s=self.request_timeout_s, silent_s=silent_s, tls=tls
             )
-            outcome.append("the stream ended, after")
+            ending.words = "the stream ended, after"
 
     def close(self) -> None:
         """Close the pooled connections."""
@@ -255,11 +271,11 @@ class Http:
         return f"https{url[4:]}" if self.tls.always and is_plain(url) else url
 
     @contextmanager
-    def _translated_errors(self, method: str, url: str, cut_by: str | None = None) -> Iterator[None]:
+    def _translated_errors(self, method: str, url: str, cutting_option: str | None = None) -> Iterator[None]:
         """Turn transport errors into `CtlError`.
 
         Args:
-            cut_by: the option that left so little time that a missing reply proves nothing.
+            cutting_option: The option that has left so little time that a missing reply proves nothing, if any.
         """
         try:
             yield
@@ -267,7 +283,7 @@ class Http:
             if not is_plain(url) and (why := explained(error, url, self.tls)) is not None:
                 self._reload_changed_files()
                 raise why from error
-            raise _translated(error, method, url, cut_by) from error
+            raise _translated(error, method, url, cutting_option) from error
 
     def _reload_changed_files(self) -> None:
         """Reload the TLS files if they have changed, because a long command can outlive a certificate or a CA."""
@@ -283,14 +299,14 @@ def is_plain(url: str) -> bool:
     return url[:7].lower() == "http://"
 
 
-def _translated(error: NotSentError | NoReplyError, method: str, url: str, cut_by: str | None) -> CtlError:
+def _translated(error: NotSentError | NoReplyError, method: str, url: str, cutting_option: str | None) -> CtlError:
     why = printable(str(error))
     if isinstance(error, StatusError) and error.status == 401:
         return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
     if isinstance(error, StatusError) and error.status == 403:
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
-    if cut_by is not None and _may_only_need_time(error, method):
-        return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", cut_by)
+    if cutting_option is not None and _may_only_need_time(error, method):
+        return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", cutting_option)
     if isinstance(error, ProxyRefusedError):
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
         return CtlError("unreachable", f"{url}: {why}", hint=hint)
@@ -318,9 +334,14 @@ def _may_only_need_time(error: NotSentError | NoReplyError, method: str) -> bool
 def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -> CtlError:
     """Return the error for the case that no node answers. `silent` has the reason and the hint for each node."""
     hints = list(dict.fromkeys(hint for _reason, hint in silent))
-    hint: Hint = Advice("are the nodes running? see", check_with)
-    if Advice(ENDPOINT_HINT) in hints:
-        hint = ENDPOINT_HINT
-    elif NO_ADVICE not in hints and Advice(IS_IT_THERE) not in hints:  # every node has a specific hint
-        hint = Advice(*hints)
+    hint = _hint_for_all(hints, check_with)
     return CtlError("unreachable", "no node answers", reasons=[reason for reason, _hint in silent], hint=hint)
+
+
+def _hint_for_all(hints: Sequence[Advice], check_with: Command) -> Hint:
+    if Advice(ENDPOINT_HINT) in hints:
+        return ENDPOINT_HINT
+    are_all_specific = NO_ADVICE not in hints and Advice(IS_IT_THERE) not in hints
+    if are_all_specific:
+        return Advice(*hints)
+    return Advice("are the nodes running? see", check_with)

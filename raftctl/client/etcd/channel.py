@@ -30,10 +30,11 @@ from raftctl.errors import CtlError, os_errors_as
 from raftctl.text import printable, typed_bytes
 
 _TEXT_MAX: Final = 300
-_PLACE: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed to connect to remote host: )?")
+_GRPC_PREFIXES: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed to connect to remote host: )?")
 """Matches the status and address prefixes that grpcio repeats in its error messages."""
-_OF_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
+_MENTIONS_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
 _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNORECASE)
+"""Matches grpcio's messages for a call that got no connection, and so has certainly changed nothing."""
 _PROBE_TIMEOUT_S: Final = 2.0
 _LOGIN_PAUSE_S: Final = 3.0
 """The time between two logins at a member that gives no token."""
@@ -189,11 +190,11 @@ class Channels:
         try:
             return send(first_token)
         except CtlError as error:
-            lacks_role = bool(first_token) and error.code == "forbidden"  # a new token of the same user would not help
-            if self._login is None or error.code not in _DENIED or lacks_role:
+            if self._login is None or not _may_need_new_token(error, first_token):
                 raise
+            # A token expires after some idle minutes. Another thread may have replaced this one already.
             if first_token and self._login.token == first_token:
-                self.log_out()  # a token expires after some idle minutes
+                self.log_out()
         token = self._token(url, is_needed=True)
         try:
             return send(token)
@@ -228,14 +229,18 @@ class Channels:
         login = self._login
         if login is None:
             return ""
-        failed = self._failed_logins.get(url)
-        is_due = failed is None or (is_needed and time.monotonic() >= failed.retry_at)
-        if not login.token and is_due:
-            if failed := self._log_in(login, url):
-                self._failed_logins[url] = failed
+        if self._may_log_in(url, is_needed=is_needed) and not login.token:
+            if failure := self._log_in(login, url):
+                self._failed_logins[url] = failure
             else:
                 self._failed_logins.clear()
         return login.token
+
+    def _may_log_in(self, url: str, *, is_needed: bool) -> bool:
+        last_failure = self._failed_logins.get(url)
+        if last_failure is None:
+            return True
+        return is_needed and time.monotonic() >= last_failure.retry_at
 
     def _log_in(self, login: Login, url: str) -> _FailedLogin | None:
         """Give `login` a token, or return why there is none.
@@ -246,28 +251,36 @@ class Channels:
         Raises:
             CtlError: etcd refuses the password, or `--timeout` has expired.
         """
-        for place in dict.fromkeys((url, *self._open)):
-            call = self._channel(place).unary_unary("/etcdserverpb.Auth/Authenticate")
-            limit_s = self._limit_s(place, login.within_s)
+        for candidate in dict.fromkeys((url, *self._open)):
+            call = self._channel(candidate).unary_unary("/etcdserverpb.Auth/Authenticate")
+            limit_s = self._limit_s(candidate, login.within_s)
             try:
                 reply = call(encode({1: login.user, 2: login.password}), timeout=limit_s)
             except self._grpc.RpcError as error:
-                details = error.details() or ""
-                is_down = error.code().name == "UNAVAILABLE" and "etcdserver" not in details
-                if "learner" in details or (is_down and place != url):
+                is_learner = "learner" in (error.details() or "")
+                is_substitute_down = candidate != url and _is_down(error)
+                if is_learner or is_substitute_down:
                     continue
-                if "not enabled" in details:
-                    return _FailedLogin(error=None)
-                cause = self._error(error, place, limit_s, is_change=False)
-                if is_down:
-                    return _FailedLogin(cause)
-                if cause.code in _DENIED:
-                    raise cause from None
-                return _FailedLogin(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
+                return self._judge_login_error(error, url, candidate, limit_s)
             login.token = text(decode(reply), 2)
             return None
         message = f"{url} is a learner, which cannot handle a login"
         return _FailedLogin(CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL"))
+
+    def _judge_login_error(self, error: Any, url: str, asked_url: str, limit_s: float) -> _FailedLogin:
+        """Return why the login for `url` gave no token. `error` is grpcio's error of the call to `asked_url`.
+
+        Raises:
+            CtlError: etcd refuses the password.
+        """
+        if "not enabled" in (error.details() or ""):
+            return _FailedLogin(error=None)
+        cause = self._error(error, asked_url, limit_s, is_change=False)
+        if _is_down(error):
+            return _FailedLogin(cause)
+        if cause.code in _DENIED:
+            raise cause from None
+        return _FailedLogin(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
 
     def _channel(self, url: str) -> Any:
         if url not in self._open:
@@ -302,7 +315,8 @@ class Channels:
         """Translate an error of grpcio."""
         status = error.code().name
         details = str(error.details() or status)
-        message = _PLACE.sub("", printable(details).rpartition("last error: ")[2])[:_TEXT_MAX]
+        last_error = printable(details).rpartition("last error: ")[2]
+        message = _GRPC_PREFIXES.sub("", last_error)[:_TEXT_MAX]
         is_from_etcd = "etcdserver" in message
 
         if status == "DEADLINE_EXCEEDED":
@@ -328,9 +342,9 @@ class Channels:
     def _connection_error(self, url: str, message: str) -> CtlError:
         has_tls = url.startswith("https:")
         if "Socket closed" in message:
-            other = "http" if has_tls else "https"
-            return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other} in its URL")
-        if has_tls and _OF_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
+            other_scheme = "http" if has_tls else "https"
+            return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other_scheme} in its URL")
+        if has_tls and _MENTIONS_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
             return why
         hint = Advice("check that etcd runs, and that this is its client URL", "for TLS, pass --cacert, --cert and --key")
         return CtlError("unreachable", f"{url}: {message}", hint=hint, measured={"cause": message})
@@ -360,6 +374,19 @@ class Channels:
             hint = "use an unexpired client certificate from a CA in etcd's --trusted-ca-file"
             return CtlError(error.code, f"{url} refuses the certificate {self._tls.cert}", hint=hint)
         return None
+
+
+def _may_need_new_token(error: CtlError, token: str) -> bool:
+    """Return whether a call that failed with this token, which may be empty, could succeed after a login."""
+    if token and error.code == "forbidden":
+        return False  # the user lacks the role, and would lack it with any token
+    return error.code in _DENIED
+
+
+def _is_down(error: Any) -> bool:
+    """Return whether an error of grpcio says that the connection failed. etcd's own messages name `etcdserver`."""
+    status: str = error.code().name
+    return status == "UNAVAILABLE" and "etcdserver" not in (error.details() or "")
 
 
 def _no_reply(message: str, *, is_change: bool) -> CtlError:

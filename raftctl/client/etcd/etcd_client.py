@@ -66,6 +66,19 @@ class _Positions(NamedTuple):
     resting_at: int | None
     lowest_revision: int
 
+    @property
+    def is_at_rest(self) -> bool:
+        return self.resting_at is not None
+
+
+class _Watched(NamedTuple):
+    """What `listen` compares between two polls of a member. `alarms` has the codes of the member's own alarms."""
+
+    state: str
+    term: int
+    leader: int | None
+    alarms: frozenset[str]
+
 
 class EtcdClient:
     """See `ClusterClient`."""
@@ -142,34 +155,30 @@ class EtcdClient:
         A member whose hash cannot be compared with the others has an error. Without `at`, the attempts alternate
         between two revisions, because each can fail:
 
-        - The present revision gives comparable hashes only while nothing is written. It is
-          tried first if the members are *at rest*: all have committed and applied the same entry. This finds a
-          member that has skipped or repeated the last entries, which equals the others at the lowest revision.
+        - The present revision gives comparable hashes only while nothing is written. It is tried first if the
+          members are *at rest*, which means that all have committed and applied the same entry. Only this revision
+          reveals a member that has skipped or repeated the last entries, because its earlier revisions are right.
         - The lowest revision of the members works under load, but not if it is the revision of a compaction. For
           that, etcd has either no hash, or one that was cached before the compaction and is lost at a restart.
         """
-
-        def ask(revision: int, node: int) -> DigestReply:
-            reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
-            return DigestReply(revision or header_of(reply).revision, hash_of(reply), "crc32c")
-
         hashes: dict[int, DigestReply | CtlError] = {}
-        asks_present = False
+        prefers_present = False
         for attempt in range(_TRIES_MAX):
-            before = self._positions(nodes)
-            was_at_rest = before.resting_at is not None
-            if at is not None:
-                revision = at or before.lowest_revision
-            else:
-                asks_present = was_at_rest if attempt == 0 else not asks_present
-                revision = _PRESENT_REVISION if asks_present else before.lowest_revision
-            replies = ask_each(functools.partial(ask, revision), nodes)
-            stayed_at_rest = was_at_rest and self._positions(nodes).resting_at == before.resting_at
+            positions = self._positions(nodes)
+            prefers_present = positions.is_at_rest if attempt == 0 else not prefers_present
+            revision = _revision_to_hash(at, positions, prefers_present=prefers_present)
+            replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
+            stayed_at_rest = positions.is_at_rest and self._positions(nodes).resting_at == positions.resting_at
             hashes = _comparable(replies, is_at_rest=stayed_at_rest)
             error_codes = [reply.code for reply in hashes.values() if isinstance(reply, CtlError)]
             if "digest_not_available" not in error_codes:
                 break
         return hashes
+
+    def _digest(self, node: int, *, revision: int, wait_s: float) -> DigestReply:
+        reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
+        hashed_revision = header_of(reply).revision if revision == _PRESENT_REVISION else revision
+        return DigestReply(hashed_revision, hash_of(reply), "crc32c")
 
     def _positions(self, nodes: Sequence[int]) -> _Positions:
         statuses = [one for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
@@ -206,32 +215,20 @@ class EtcdClient:
 
     def listen(self, node: int, last_id: str | None) -> Iterator[RawEvent]:  # noqa: ARG002 (etcd keeps no events)
         """Poll the member, and yield what changed."""
-        before: dict[str, object] = {}
-        raised: set[str] = set()
+        previous: _Watched | None = None
         while True:
             url = self._poller.urls.get(node)
             if url is None:
                 raise CtlError("unreachable", f"node {node} does not answer")
             reported = self._status_at(url)
-            state = reported.state
-            alarms = {name.lower() for member, name in reported.alarms if member == reported.header.member}
-            now: dict[str, object] = {
-                "leader": {"leader": self._poller.numbers.get(reported.leader), "term": reported.term, "state": state},
-                "term": {"term": reported.term},
-            }
-            if not before:
-                status = {"state": state, "term": reported.term, "applied": models.LogId(reported.term, 0, reported.applied)}
-                yield RawEvent("", "status", msgspec.json.encode(status))
-                before = now
-            for kind in ("term", "leader"):
-                if now[kind] != before[kind]:
-                    yield RawEvent("", kind, msgspec.json.encode(now[kind]))
-            for code in sorted(alarms ^ raised):
-                detail = "etcd has raised it" if code in alarms else "it was cleared"
-                fields = {"code": code, "detail": detail, "raised": code in alarms}
-                yield RawEvent("", "alarm", msgspec.json.encode(fields))
-            before = now
-            raised = alarms
+            alarms = frozenset(name.lower() for member, name in reported.alarms if member == reported.header.member)
+            current = _Watched(reported.state, reported.term, self._poller.numbers.get(reported.leader), alarms)
+            if previous is None:
+                applied = models.LogId(reported.term, 0, reported.applied)
+                yield _event("status", state=current.state, term=current.term, applied=applied)
+                previous = current._replace(alarms=frozenset())  # so that alarms from before are reported too
+            yield from _changes(previous, current)
+            previous = current
             time.sleep(_POLL_S)
 
     # -- members -----------------------------------------------------------------------------------
@@ -245,7 +242,7 @@ class EtcdClient:
         leader = self._leader()
         again = poll(_SETTLED_S, every_s=1.0)
         members = self.members()
-        while (added := next((one for one in members if peer_url in one.peer_urls), None)) is None:
+        while (added := _member_at(peer_url, members)) is None:
             try:
                 self.add_urls([peer_url], as_learner=True)
             except CtlError as error:
@@ -366,10 +363,10 @@ class EtcdClient:
             return leader
         self.transfer_leader(best_successor(observed, others), expect=None, wait_s=self._call_s)
         again = poll(_ELECTED_S)
-        while (now := self.observe().leader) is None or now.node_id == node:
+        while (new_leader := self.observe().leader) is None or new_leader.node_id == node:
             if not again():
                 raise CtlError("not_observed", f"no other member became leader within {_ELECTED_S:g} s", hint=see("status"))
-        return now
+        return new_leader
 
     # -- space -------------------------------------------------------------------------------------
 
@@ -430,6 +427,18 @@ class EtcdClient:
             CtlError: `not_observed` if the defragmentation failed halfway, or may still be running;
                 `refused` if another member does not store a fresh entry.
         """
+        self._require_others_in_step(node)
+        self._move_leadership_off(node)
+        bytes_before = self._status(node).size_bytes
+        self._rewrite_database(node)
+        self._await_defragmented(node)
+        bytes_after = self._status(node).size_bytes
+        message = f"its database went from {human_bytes(bytes_before)} to {human_bytes(bytes_after)}"
+        sizes = {"size_bytes": bytes_after, "size_bytes_before": bytes_before}
+        return _done("defragment", self._leader(), message, node=node, effective=sizes)
+
+    def _require_others_in_step(self, node: int) -> None:
+        """Append an entry, and refuse to defragment `node` if that entry reveals that another member is stalled."""
         self.append_entry(wait_s=0)
         observed = await_last_entry(self.observe(), self.observe)
         others = [one for one in self._poller.members if one != node]
@@ -437,8 +446,8 @@ class EtcdClient:
         if stalls:
             message = f"refused to defragment node {node}: {listed(stalls)}"
             raise CtlError("refused", message, hint=see("doctor"), rule_ids=["all-caught-up"])
-        self._move_leadership_off(node)
-        before = self._status(node).size_bytes
+
+    def _rewrite_database(self, node: int) -> None:
         url = self._poller.urls[node]
         try:
             self._channels.change(url, "Maintenance/Defragment", within_s=_REWRITE_S)
@@ -446,14 +455,13 @@ class EtcdClient:
             if not error.outcome_unknown:
                 raise
             raise _unfinished_defragmentation(node, error, is_silent=self.is_silent(url)) from error
+
+    def _await_defragmented(self, node: int) -> None:
+        """Wait until a member has caught up after its defragmentation."""
         again = poll(_ELECTED_S)
         while (lag := self.observe().lag(node)) is None or lag > CAUGHT_UP_LAG:
             if not again():
                 raise CtlError("not_observed", f"node {node} is defragmented, but has not caught up", hint=see("status"))
-        after = self._status(node).size_bytes
-        leader = self._leader()
-        message = f"its database went from {human_bytes(before)} to {human_bytes(after)}"
-        return _done("defragment", leader, message, node=node, effective={"size_bytes": after, "size_bytes_before": before})
 
     def clear_alarms(self, alarms: Container[tuple[int | None, str]]) -> ActionReply:
         """Clear the alarms, each given as a node and a code, and check that writes work.
@@ -503,7 +511,8 @@ class EtcdClient:
         Raises:
             CtlError: `no_leader` if no member leads.
         """
-        leader = (self._seen or self.observe()).leader or self.observe(full_timeout_for=ALL_NODES).leader
+        observed = self._seen or self.observe()
+        leader = observed.leader or self.observe(full_timeout_for=ALL_NODES).leader
         if leader is None:
             raise CtlError("no_leader", "etcd has no leader", hint=see("doctor"))
         return leader
@@ -550,6 +559,29 @@ class EtcdClient:
         return self._poller.status_at(url, self._request_timeout_s)
 
 
+def _changes(previous: _Watched, current: _Watched) -> Iterator[RawEvent]:
+    """Yield an event for each difference between two polls of a member."""
+    if current.term != previous.term:
+        yield _event("term", term=current.term)
+    if (current.leader, current.term, current.state) != (previous.leader, previous.term, previous.state):
+        yield _event("leader", leader=current.leader, term=current.term, state=current.state)
+    for code in sorted(current.alarms ^ previous.alarms):
+        is_raised = code in current.alarms
+        yield _event("alarm", code=code, detail="etcd has raised it" if is_raised else "it was cleared", raised=is_raised)
+
+
+def _event(kind: str, **fields: object) -> RawEvent:
+    return RawEvent("", kind, msgspec.json.encode(fields))
+
+
+def _revision_to_hash(at: int | None, positions: _Positions, *, prefers_present: bool) -> int:
+    if at:
+        return at
+    if at is None and prefers_present:
+        return _PRESENT_REVISION
+    return positions.lowest_revision
+
+
 def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bool) -> dict[int, DigestReply | CtlError]:
     """Keep the hashes with the most frequent revision and compaction. Replace the other hashes with errors.
 
@@ -561,15 +593,19 @@ def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bo
     if not hashes:
         return comparable
     # The part of a digest after the dash is the revision of the last compaction.
-    places = {node: (one.index, one.digest.partition("-")[2]) for node, one in hashes.items()}
-    common_revision, common_compacted = statistics.mode(places.values())
-    for node, (revision, compacted) in places.items():
+    revisions = {node: (one.index, one.digest.partition("-")[2]) for node, one in hashes.items()}
+    common_revision, common_compacted = statistics.mode(revisions.values())
+    for node, (revision, compacted) in revisions.items():
         if is_at_rest and revision != common_revision:
             comparable[node] = msgspec.structs.replace(hashes[node], index=common_revision)
         elif revision != common_revision or compacted != common_compacted:
             message = f"its hash (revision {revision}, compacted at {compacted}) cannot be compared with the other hashes"
             comparable[node] = CtlError("digest_not_available", message, hint="run the command again")
     return comparable
+
+
+def _member_at(peer_url: str, members: Sequence[Member]) -> Member | None:
+    return next((member for member in members if peer_url in member.peer_urls), None)
 
 
 def _unfinished_defragmentation(node: int, cause: CtlError, *, is_silent: bool) -> CtlError:

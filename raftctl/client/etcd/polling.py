@@ -6,7 +6,6 @@ the follower's own applied index.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -207,20 +206,21 @@ class Poller:
     def _foreign_rows(self, answers: _Answers, members: Sequence[Member], answering: Collection[int]) -> list[NodeReport]:
         """Return a row for each member of another cluster that answers at an endpoint, or in place of a member."""
         urls_of_silent = [url for member in members if member.id not in answering for url in member.client_urls]
-        expected = {*self.endpoints, *urls_of_silent}
+        expected_urls = {*self.endpoints, *urls_of_silent}
         hint = _RESTORED_APART if answering else self.identity.hint
-        return [_foreign_row(reply, answers.expected_cluster_id, hint) for reply in answers.foreign if reply.url in expected]
+        misplaced = [reply for reply in answers.foreign if reply.url in expected_urls]
+        return [_foreign_row(reply, answers.expected_cluster_id, hint) for reply in misplaced]
 
     def _failed_endpoints(self, failed: Mapping[str, NodeError], members: Sequence[Member]) -> list[NodeReport]:
         """Return a row for each endpoint that has failed and is no member's URL."""
-        shown = set(self.endpoints)
+        reported_urls = set(self.endpoints)
         if not members:  # a remembered member whose login fails says more than an endpoint that is down
-            shown |= {url for url, error in failed.items() if error.code in _LOGIN_ERRORS}
-        of_members = {host_and_port(url) for member in members for url in member.client_urls}
+            reported_urls |= {url for url, error in failed.items() if error.code in _LOGIN_ERRORS}
+        member_addresses = {host_and_port(url) for member in members for url in member.client_urls}
         return [
             NodeReport(node_id=None, management=url, error=error)
             for url, error in failed.items()
-            if url in shown and host_and_port(url) not in of_members
+            if url in reported_urls and host_and_port(url) not in member_addresses
         ]
 
     def _learn(self, members: Sequence[Member], statuses: Sequence[Status]) -> int:
@@ -231,6 +231,7 @@ class Poller:
         node_at_url = {url: numbers[member.id] for member in members for url in member.client_urls}
         peer_urls_of_voters = {numbers[member.id]: member.peer_urls for member in members if not member.is_learner}
         revisions = {numbers[one.header.member]: one.header.revision for one in statuses if one.header.member in numbers}
+        # A leader that has applied all that it has committed shows that no member has a higher revision.
         is_latest = any(one.leads and one.applied >= one.committed for one in statuses)
         return self.identity.learn(node_at_url, peer_urls_of_voters, revisions, is_latest=is_latest)
 
@@ -254,31 +255,42 @@ class Poller:
 
     def _ask(self, urls: Sequence[str], within_s: float) -> tuple[list[Reply], dict[str, NodeError]]:
         """Return the replies, and the error at each other URL."""
-        found = ask_each(lambda url: self._reply_at(url, within_s), [*dict.fromkeys(urls)])
+        results = ask_each(lambda url: self._reply_at(url, within_s), [*dict.fromkeys(urls)])
+        replies = [result for result in results.values() if isinstance(result, Reply)]
         failed = {
-            url: NodeError(reply.code, reply.message, reply.hint, str(reply.measured.get("cause", "")))
-            for url, reply in found.items()
-            if isinstance(reply, CtlError)
+            url: NodeError(result.code, result.message, result.hint, str(result.measured.get("cause", "")))
+            for url, result in results.items()
+            if isinstance(result, CtlError)
         }
-        return [reply for reply in found.values() if isinstance(reply, Reply)], failed
+        return replies, failed
 
     def _reply_at(self, url: str, within_s: float) -> Reply:
         try:
             status = self.status_at(url, within_s)
             if self.needs_quota and not status.quota_bytes:
-                with contextlib.suppress(CtlError):
-                    metrics = self.channels.metrics(url, within_s) or Metrics()
-                    status = msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
-            # A learner cannot list the members.
-            listing = b"" if status.is_learner else self.channels.read(url, "Cluster/MemberList", within_s=within_s)
-            members = members_of(listing)
-            own_urls = [one for member in members if member.id == status.header.member for one in member.client_urls]
-            sightings.note(f"{status.header.cluster:x}", own_urls)  # the endpoint may differ from the member's own URLs
-            # A balancer shows itself by sending the two calls to different members. A learner's empty listing has id 0.
-            is_balancer = header_of(listing).member not in {0, status.header.member}
-            return Reply(url, status, members, is_balancer=is_balancer)
+                status = self._with_quota_from_metrics(status, url, within_s)
+            return self._reply_with_members(status, url, within_s)
         except ValueError as error:
             raise CtlError("not_an_endpoint", f"{url} did not reply like etcd: {error}") from error
+
+    def _with_quota_from_metrics(self, status: Status, url: str, within_s: float) -> Status:
+        try:
+            metrics = self.channels.metrics(url, within_s) or Metrics()
+        except CtlError:
+            return status
+        return msgspec.structs.replace(status, quota_bytes=metrics.quota_bytes)
+
+    def _reply_with_members(self, status: Status, url: str, within_s: float) -> Reply:
+        """Ask for the member list at the URL that has reported `status`, and return both as one reply."""
+        member_id = status.header.member
+        # A learner cannot list the members. Its empty listing has no members, and the member id 0.
+        listing = b"" if status.is_learner else self.channels.read(url, "Cluster/MemberList", within_s=within_s)
+        members = members_of(listing)
+        own_urls = [one for member in members if member.id == member_id for one in member.client_urls]
+        sightings.note(f"{status.header.cluster:x}", own_urls)  # the endpoint may differ from the member's own URLs
+        # A balancer shows itself by sending the two calls to different members.
+        is_balancer = header_of(listing).member not in {0, member_id}
+        return Reply(url, status, members, is_balancer=is_balancer)
 
     def _answering_row(self, reply: Reply, member: Member, view: _View) -> NodeReport:
         status = self._status(member, reply.status, view)
@@ -374,17 +386,19 @@ def _address(member: Member) -> models.Address:
 
 def _best_replies(replies: Sequence[Reply]) -> dict[int, Reply]:
     """Return one reply for each member id: the first direct reply, or else the first that came through a balancer."""
-    best_first = sorted(replies, key=lambda reply: reply.is_balancer)
-    return {reply.member_id: reply for reply in reversed(best_first)}  # a better reply overwrites a worse one
+    direct = [reply for reply in replies if not reply.is_balancer]
+    through_balancer = [reply for reply in replies if reply.is_balancer]
+    worst_first = reversed(direct + through_balancer)
+    return {reply.member_id: reply for reply in worst_first}  # a better reply overwrites a worse one
 
 
 def _silent_row(failed: Mapping[str, NodeError], member: Member, view: _View) -> NodeReport:
     node = view.numbers[member.id]
     error_at = {host_and_port(url): error for url, error in failed.items()}
-    errors = [error_at[place] for place in map(host_and_port, member.client_urls) if place in error_at]
+    errors = [error_at[address] for address in map(host_and_port, member.client_urls) if address in error_at]
     if errors:
         error = errors[0]
-    elif member.name:
+    elif member.name:  # a member gets its name when it first starts
         error = NodeError("unreachable", "another member answers at its URL")
     else:
         error = NodeError("not_started", "was added, but has never started", for_unstarted(node, member))
@@ -402,9 +416,9 @@ def _split_off_row(reply: Reply, member: Member, view: _View) -> NodeReport:
     is_empty = reply.status.header.revision <= 1
     rebuild = Command("rejoin-node", node)
     advice = Advice("rebuild it at once", rebuild.automatic() if is_empty else rebuild)
-    lost = "" if is_empty else "anything that clients wrote to this member is not in the cluster"
+    loss_warning = "" if is_empty else "anything that clients wrote to this member is not in the cluster"
     detail = "has started without its data, and answers as a cluster of its own"
-    return view.row(member, reply.url, error=NodeError("other_cluster", detail, Advice(advice, lost)))
+    return view.row(member, reply.url, error=NodeError("other_cluster", detail, Advice(advice, loss_warning)))
 
 
 def _unlisted_row(reply: Reply) -> NodeReport:
