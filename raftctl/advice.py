@@ -52,44 +52,45 @@ class Command:
         self.arguments = arguments
         self.options = options
 
-    def _but(self, **fields: object) -> Self:
+    def _copy_with(self, **fields: object) -> Self:
         changed = copy.copy(self)
         vars(changed).update(fields)
         return changed
 
     def with_options(self, /, **options: object) -> Self:
         """Return the command with further options."""
-        return self._but(options=self.options | options)
+        return self._copy_with(options=self.options | options)
 
     def automatic(self) -> Self:
         """Return the command, marked as one that `doctor --fix` may run."""
-        return self._but(is_automatic=True)
+        return self._copy_with(is_automatic=True)
 
     def by_hand(self) -> Self:
         """Return the command without the mark of `automatic`."""
-        return self._but(is_automatic=False)
+        return self._copy_with(is_automatic=False)
 
     def taking_over(self) -> Self:
         """Return the command, marked as one that finishes a run. Rules that the run itself broke do not
         refuse the command.
         """
-        return self._but(takes_over_run=True)
+        return self._copy_with(takes_over_run=True)
 
     def into(self, file: str) -> Self:
         """Return the command with its standard output redirected to a file."""
-        return self._but(output_file=file)
+        return self._copy_with(output_file=file)
 
     def reading(self, file: str) -> Self:
         """Return the command with its standard input redirected from a file."""
-        return self._but(input_file=file)
+        return self._copy_with(input_file=file)
 
     def on_cluster(self, options: Mapping[str, object]) -> Self:
         """Return the command with the options that choose a cluster. The command's own options take precedence."""
-        own = {name for name, value in {**self.options, **self.cluster_options}.items() if value}
-        if "c" in own:  # the command names its own context with -c, and must not get the credentials of another
+        present_options = {**self.options, **self.cluster_options}
+        already_set = {name for name, value in present_options.items() if value}
+        if "c" in already_set:  # the command names its own context with -c, and must not get the credentials of another
             return self
-        added = {name: value for name, value in options.items() if name not in own}
-        return self._but(cluster_options={**self.cluster_options, **added})
+        added = {name: value for name, value in options.items() if name not in already_set}
+        return self._copy_with(cluster_options={**self.cluster_options, **added})
 
     @property
     def argv(self) -> list[str]:
@@ -178,7 +179,8 @@ class Advice:
 
     def __init__(self, *parts: Hint | Step | None) -> None:
         steps: list[Step] = []
-        for previous, part in zip((None, *parts), parts, strict=False):
+        previous: Hint | Step | None = None
+        for part in parts:
             if isinstance(part, Command):
                 follows_sentence = isinstance(previous, str) and previous != ""
                 introduction = steps.pop().text if follows_sentence else ""
@@ -187,6 +189,7 @@ class Advice:
                 steps += part.steps
             elif part:
                 steps.append(Step(part) if isinstance(part, str) else part)
+            previous = part
         self.steps: tuple[Step, ...] = tuple(steps)
 
     @property

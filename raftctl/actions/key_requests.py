@@ -36,46 +36,53 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
             out takes precedence over a later attempt that was not.
     """
     try_for_s = session.timeout_s
-    last: CtlError | None = None
-    unknown: CtlError | None = None  # the error of the last attempt that may have been carried out
+    last_error: CtlError | None = None
+    unknown_outcome: CtlError | None = None  # the error of the last attempt that may have been carried out
     report_at = time.monotonic() + _REPORT_AFTER_S
     is_reported = False
     while True:
         try:
             return attempt()
         except CtlError as error:
-            if _is_final(error, may_have_taken_effect=unknown is not None):
+            if _is_final(error, may_have_taken_effect=unknown_outcome is not None):
                 raise
             if error.outcome_unknown:
-                unknown = error
-            was_too_late = isinstance(error, NoTimeLeftError) or error.code == "out_of_time"
-            if last is None or not was_too_late:  # an attempt that had no time left says nothing about the cluster
-                last = error
+                unknown_outcome = error
+            last_error = _more_telling(last_error, error)
             if not session.deadline.again(every_s=0.2):
-                raise _deadline_error(last, unknown, try_for_s) from error
+                raise _deadline_error(last_error, unknown_outcome, try_for_s) from error
             if not is_reported and time.monotonic() >= report_at:
                 session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
                 is_reported = True
+
+
+def _more_telling(previous: CtlError | None, latest: CtlError) -> CtlError:
+    """Return the latest error, unless its attempt had no time left. Such an error says nothing about the cluster."""
+    had_no_time_left = isinstance(latest, NoTimeLeftError) or latest.code == "out_of_time"
+    if had_no_time_left and previous is not None:
+        return previous
+    return latest
 
 
 def _is_final(error: CtlError, *, may_have_taken_effect: bool) -> bool:
     """Return whether an error ends the retries. `may_have_taken_effect` refers to the earlier attempts."""
     if error.is_transient or error.code in _RESTARTING:
         return False
-    # A refusal does not tell whether an earlier attempt took effect.
-    is_undecided = may_have_taken_effect and error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
-    return not is_undecided
+    is_refusal = error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
+    if is_refusal:
+        return not may_have_taken_effect  # a refusal does not tell whether an earlier attempt took effect
+    return True
 
 
-def _deadline_error(last: CtlError, unknown: CtlError | None, tried_for_s: float) -> CtlError:
-    """Return the error at the deadline."""
-    decisive = unknown or last
+def _deadline_error(last_error: CtlError, unknown_outcome: CtlError | None, tried_for_s: float) -> CtlError:
+    """Return the error at the deadline. An unknown outcome decides its code, because that attempt may have taken effect."""
+    decisive = unknown_outcome or last_error
     message = decisive.message
-    if decisive is not last:
-        message += f"; then: {last.message}"
+    if decisive is not last_error:
+        message += f"; then: {last_error.message}"
     if tried_for_s:
         message += f"; gave up after {tried_for_s:g} s (--timeout)"
-    hint = decisive.hint or last.hint or _NODES_RUNNING
+    hint = decisive.hint or last_error.hint or _NODES_RUNNING
     return CtlError(decisive.code, message, hint=hint, rule_ids=decisive.rule_ids, status=decisive.status)
 
 
@@ -101,22 +108,23 @@ def pages(
         ahead: Prefetch the next page. The caller must not use the client while it handles a page.
     """
 
-    def read(after: bytes | None, limit: int | None) -> KeyPage:
+    def read_page(after_key: bytes | None, keys_left: int | None) -> KeyPage:
         session.deadline.restart()
-        size = min(page_keys or PAGE_KEYS, limit or PAGE_KEYS)
-        ask = partial(session.engine.kv_list, prefix, after=after, limit=size, consistency=consistency, content=content)
+        size = min(page_keys or PAGE_KEYS, keys_left or PAGE_KEYS)
+        ask = partial(session.engine.kv_list, prefix, after=after_key, limit=size, consistency=consistency, content=content)
         return until_decided(session, ask)
 
     if limit == 0:
         return
-    page = read(after, limit)
+    keys_left = limit  # None if there is no limit
+    page = read_page(after, keys_left)
     while True:
-        if limit is not None:
-            limit -= len(page.rows or page.keys)
-        if limit == 0 or page.next is None:
+        if keys_left is not None:
+            keys_left -= len(page.rows or page.keys)
+        if keys_left == 0 or page.next is None:
             yield page
             return
-        next_page: Callable[[], KeyPage] = partial(read, page.next, limit)
+        next_page: Callable[[], KeyPage] = partial(read_page, page.next, keys_left)
         if ahead:
             next_page = _begun_in_background(next_page).result
         yield page

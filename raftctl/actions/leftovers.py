@@ -16,21 +16,26 @@ from raftctl.session import Session
 
 def find_leftovers(session: Session, observed: Observation) -> Leftovers:
     """Return what is left. Without the cluster's directory, only the nodes that the context has seen are known."""
-    if not (folders := folders_of(session.settings)):
-        members = observed.membership.nodes
-        urls = {node: url for node, url in remembered_members(session, observed).items() if node not in members}
-        return Leftovers({node: urls[node] for node in ask_nodes(session, observed, urls)})
+    folders = folders_of(session.settings)
+    if not folders:
+        return Leftovers(_remembered_nodes_that_still_run(session, observed))
     folder = folders[0]
     inventory = take_inventory(session, folder, observed)
-    nodes = {node: url for node, url in inventory.removed.items() if node in inventory.answering}
-    return Leftovers(nodes, [*_lost_timers(folder, inventory.removed)], folder.path)
+    still_running = {node: url for node, url in inventory.removed.items() if node in inventory.answering}
+    return Leftovers(still_running, [*_lost_timers(folder, inventory.removed)], folder.path)
+
+
+def _remembered_nodes_that_still_run(session: Session, observed: Observation) -> dict[int, str]:
+    """Return the URL of each former member that the context has seen, and that still answers."""
+    members = observed.membership.nodes
+    former_urls = {node: url for node, url in remembered_members(session, observed).items() if node not in members}
+    return {node: former_urls[node] for node in ask_nodes(session, observed, former_urls)}
 
 
 def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterator[LostTimer]:
     """Yield the timers that were installed only on removed machines.
 
-    The notes in the tokens file say on which machines a timer was installed. If a timer has a token but no such note,
-    its machine is unknown. It is then yielded without a node, as long as any removed machine is not decommissioned.
+    The notes in the tokens file say on which machines a timer was installed.
     """
     notes = notes_of(folder)
     removed_machine_may_run = any(node not in notes.decommissioned for node in removed)
@@ -39,7 +44,10 @@ def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterato
         installations = sorted(note for note in notes.timers if note.name == name)
         if token_ids:  # an installation whose token was revoked no longer counts
             installations = [note for note in installations if note.token_id in token_ids]
-        if installations and all(note.node in removed for note in installations):
-            yield LostTimer(name, installations[0].node, has_token=bool(token_ids))
-        elif token_ids and not installations and removed_machine_may_run:
+
+        if installations:
+            if all(note.node in removed for note in installations):
+                yield LostTimer(name, installations[0].node, has_token=bool(token_ids))
+        elif token_ids and removed_machine_may_run:
+            # The token shows that the timer was installed, but no note says where. It may be on a removed machine.
             yield LostTimer(name, None, has_token=True)

@@ -51,12 +51,6 @@ def observe_settled(session: Session, *, full_timeout_for: Container[int] = ALL_
 def add(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Add a learner. A learner causes replication traffic, but changes no quorum."""
     membership = observed.membership
-    is_member = node in membership.members
-    is_elsewhere = is_member and membership.nodes.get(node) != address
-    measured = f"node {node} is already a {observed.role(node)}" if is_member else f"node {node} is not a member"
-    if is_elsewhere:
-        measured += f" at {_at(membership, node)}"
-    rule = finding("not-a-member", not is_elsewhere, measured, f"node {node} is not a member yet")
     effect = f"node {node} ({address.raft}) receives all data and does not vote"
     action = _change(
         session,
@@ -65,18 +59,30 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         what=f"add node {node} to cluster {observed.cluster} as a learner",
         requested=requests.AddLearner(node, address.raft, address.management),
         voters=membership.voters,
-        rules=[rule],
+        rules=[_not_a_member(observed, node, address)],
         send=lambda expect: session.engine.add_learner(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node in after.membership.members and not after.why_behind(node, LAG_MAX),
         done=f"node {node} is a member and has caught up",
-        more=[Advice(effect, "to make it a voter afterwards", Command("member promote", node))],
+        further_steps=[Advice(effect, "to make it a voter afterwards", Command("member promote", node))],
     )
     return replace(
         action,
         catches_up=node,
-        has_work=not is_member,
+        has_work=node not in membership.members,
         works=lambda after: _receives_snapshot(after, node),
     )
+
+
+def _not_a_member(observed: Observation, node: int, address: Address) -> Finding:
+    """Check that the id is free. A member at the same address passes too, so that the command can be repeated."""
+    membership = observed.membership
+    required = f"node {node} is not a member yet"
+    if node not in membership.members:
+        return finding("not-a-member", True, f"node {node} is not a member", required)
+    measured = f"node {node} is already a {observed.role(node)}"
+    if membership.nodes.get(node) == address:
+        return finding("not-a-member", True, measured, required)
+    return finding("not-a-member", False, f"{measured} at {_at(membership, node)}", required)
 
 
 def _receives_snapshot(observed: Observation, node: int) -> bool:
@@ -94,39 +100,40 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
         findings += [_quorum("quorum-before", observed, old_voters), *_even(new_voters)]
     role = Role.VOTER if as_voters else Role.LEARNER
     roles = by_count(len(members), f"a {role}", f"{role}s")
-
-    newcomers = {node: address for node, address in members.items() if node not in old_voters}
-    outcome = "becomes a voter once it has caught up" if as_voters else "does not vote"
-    steps = [
-        f"before: {_words(count(observed, voters=old_voters))}",
-        f"after:  {_words(count(observed, voters=new_voters, joining=new_voters - {*old_voters}))}",
-    ]
-    steps += [f"node {node} ({address.raft}) receives all data, and {outcome}" for node, address in newcomers.items()]
-    steps += [f"node {node} is already a voter" for node in members if node not in newcomers]
+    are_all_voters_already = all(node in old_voters for node in members)
     return replace(
         actions[0],
-        tier=actions[0].tier if newcomers else Tier.MILD,
+        tier=Tier.MILD if are_all_voters_already else actions[0].tier,
         has_work=new_voters != {*old_voters} or any(action.has_work for action in actions),
         what=f"add {node_list(members)} to cluster {observed.cluster} as {roles}",
         findings=findings,
-        steps=steps,
+        steps=_steps_of_additions(observed, members, new_voters, as_voters=as_voters),
         details={"members": [action.requested for action in actions], "voters": sorted(new_voters)},
     )
+
+
+def _steps_of_additions(
+    observed: Observation, members: Mapping[int, Address], new_voters: set[int], *, as_voters: bool
+) -> list[str]:
+    """Return the lines of the plan: the quorum before and after, and what happens to each node."""
+    old_voters = observed.membership.voters
+    before = count(observed, voters=old_voters)
+    after = count(observed, voters=new_voters, joining=new_voters - {*old_voters})
+    outcome = "becomes a voter once it has caught up" if as_voters else "does not vote"
+    newcomers = {node: address for node, address in members.items() if node not in old_voters}
+    return [
+        f"before: {_words(before)}",
+        f"after:  {_words(after)}",
+        *(f"node {node} ({address.raft}) receives all data, and {outcome}" for node, address in newcomers.items()),
+        *(f"node {node} is already a voter" for node in members if node in old_voters),
+    ]
 
 
 def set_address(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Change the addresses at which the other nodes reach a member."""
     leader_of(session, observed)
     check_member(observed, node)
-    rules = []
-    is_follower = observed.role(node) == Role.VOTER and not observed.leads(node)
-    if is_follower and observed.listens_elsewhere(node, address.raft):  # the leader loses contact with the follower at once
-        measured = f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}"
-        holds = has_quorum_without(observed, node)
-        wanted = "a quorum without that node"
-        anyway = "if writes may stop until the node has moved, add --override quorum-without-target"
-        hint = Advice("check the address", anyway)
-        rules = [finding("quorum-without-target", holds, measured, wanted, hint=hint, overridable=True)]
+    rules = _rules_of_move(observed, node, address)
     return _change(
         session,
         observed,
@@ -138,8 +145,22 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
         send=lambda expect: session.engine.set_address(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: after.membership.nodes.get(node) == address,
         done=f"node {node} has the addresses {address.raft} and {address.management}",
-        more=[f"node {node} has {_at(observed.membership, node)} now", "the node must listen on the new addresses"],
+        further_steps=[f"node {node} has {_at(observed.membership, node)} now", "the node must listen on the new addresses"],
     )
+
+
+def _rules_of_move(observed: Observation, node: int, address: Address) -> list[Finding]:
+    """Return the rule `quorum-without-target` for a voting follower that does not listen at its new address yet.
+
+    The leader loses contact with such a follower at once, so the other voters must form a quorum.
+    """
+    is_follower = observed.role(node) == Role.VOTER and not observed.leads(node)
+    if not is_follower or not observed.listens_elsewhere(node, address.raft):
+        return []
+    measured = f"node {node} does not listen at {address.raft} yet, and {voters_up_without(observed, node)}"
+    holds = has_quorum_without(observed, node)
+    hint = Advice("check the address", "if writes may stop until the node has moved, add --override quorum-without-target")
+    return [finding("quorum-without-target", holds, measured, "a quorum without that node", hint=hint, overridable=True)]
 
 
 def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Action:
@@ -157,14 +178,14 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
         finding("target-learner", {*nodes} <= {*membership.members}, learners, wanted, hint=Command("member add", HOST)),
         finding("target-caught-up", not lags, progress, f"at most {LAG_MAX} entries behind, and receiving entries"),
     ]
-    return _of_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
+    return _change_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
 
 
 def demote(session: Session, observed: Observation, node: int) -> Action:
     """Turn a voter into a learner: it still receives all data, but no longer votes."""
     leader_of(session, observed)
     check_member(observed, node)
-    return _of_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], Role.LEARNER)
+    return _change_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], Role.LEARNER)
 
 
 def remove(session: Session, observed: Observation, node: int, *later: int) -> Action:
@@ -177,15 +198,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
     for one in nodes:
         check_member(observed, one)
     voters = {*observed.membership.voters} - {*nodes}
-    if session.is_deployed_by_apply(observed):
-        afterwards = ["the next `cluster apply` disables the service and the timers, and keeps the data"]
-    elif later:
-        afterwards = ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
-    else:
-        afterwards = [
-            f"afterwards, stop the process of node {node}",
-            "keep its data directory until you are sure that you do not need it",
-        ]
+    afterwards = _after_removal(session, observed, nodes)
     action = _change(
         session,
         observed,
@@ -196,32 +209,47 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: node not in after.membership.members,
         done=f"node {node} is no longer a member",
-        more=[*_handover(observed, nodes[-1]), *afterwards],
+        further_steps=[*_handover(observed, nodes[-1]), *afterwards],
     )
     return replace(action, details={"members": sorted(nodes), "voters": sorted(voters)}) if later else action
 
 
-def _of_voters(
+def _after_removal(session: Session, observed: Observation, nodes: Sequence[int]) -> list[str]:
+    """Return the lines of the plan that say what becomes of the machines of the removed nodes."""
+    if session.is_deployed_by_apply(observed):
+        return ["the next `cluster apply` disables the service and the timers, and keeps the data"]
+    if len(nodes) > 1:
+        return ["afterwards, stop the processes of these nodes, and keep their data directories for a while"]
+    return [
+        f"afterwards, stop the process of node {nodes[0]}",
+        "keep its data directory until you are sure that you do not need it",
+    ]
+
+
+def _change_voters(
     session: Session, observed: Observation, nodes: Sequence[int], voters: Collection[int], rules: list[Finding], role: Role
 ) -> Action:
     """Return the action that changes the voters to `voters`, and thereby gives `nodes` the `role`."""
     is_demotion = role is Role.LEARNER
     retain = is_demotion  # with `retain`, a node that leaves the voters stays as a learner
+    verb = "demote" if is_demotion else "promote"
     roles = by_count(len(nodes), f"a {role}", f"{role}s")
+
+    def is_done(after: Observation) -> bool:
+        return all(after.role(node) == role for node in nodes) and set(after.membership.voters) == set(voters)
+
     return _change(
         session,
         observed,
         name="change_voters",
-        what=f"{'demote' if is_demotion else 'promote'} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
+        what=f"{verb} {node_list(nodes)} of cluster {observed.cluster} to {roles}",
         requested=requests.ChangeVoters(sorted(voters), retain),
         voters=voters,
         rules=rules,
         send=lambda expect: session.client.set_voters(sorted(voters), retain=retain, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda after: (
-            all(after.role(node) == role for node in nodes) and set(after.membership.voters) == set(voters)
-        ),
+        is_done=is_done,
         done=f"{node_list(nodes, 'is', 'are')} {roles}; {are('voter', sorted(voters))}",
-        more=_handover(observed, nodes[0]) if is_demotion else [],
+        further_steps=_handover(observed, nodes[0]) if is_demotion else [],
     )
 
 
@@ -237,7 +265,7 @@ def _change(
     send: Callable[[Expect | None], ActionReply],
     is_done: Callable[[Observation], bool],
     done: str,
-    more: Sequence[Hint],
+    further_steps: Sequence[Hint],
 ) -> Action:
     """Return a membership change as an action, with the rules and the plan that all such changes share.
 
@@ -247,7 +275,7 @@ def _change(
         send: Sends the request, given the membership that the leader must still have.
         is_done: Returns whether a poll shows the effect.
         done: The sentence that reports the effect.
-        more: Further lines of the plan.
+        further_steps: The lines of the plan that follow the quorum before and after.
     """
     leader = leader_of(session, observed)
     before = count(observed, voters=observed.membership.voters)
@@ -281,7 +309,7 @@ def _change(
         send=check_and_send,
         seen=seen,
         findings=findings,
-        steps=[f"before: {_words(before)}", f"after:  {_words(after)}", *more],
+        steps=[f"before: {_words(before)}", f"after:  {_words(after)}", *further_steps],
         voters=tuple(sorted(voters)),
     )
 
@@ -292,10 +320,12 @@ def _stores_fresh_entry(session: Session, planned: Observation, voters: Collecti
     In an idle cluster, a voter whose disk hangs looks healthy. Only a new entry shows that.
 
     Raises:
-        CtlError: `precondition_failed` if the members of etcd have changed since the plan. etcd's client cannot
-            notice that afterwards, because it compares with the last poll, and this function polls again.
+        CtlError: `precondition_failed` if the members of etcd have changed since the plan. etcd's client would
+            miss such a change: it compares the members with its last poll, which is then the poll of this
+            function instead of the poll of the plan.
     """
-    observe = partial(session.client.observe, full_timeout_for=[*filter(planned.is_up, planned.membership.voters)])
+    working_voters = [node for node in planned.membership.voters if planned.is_up(node)]
+    observe = partial(session.client.observe, full_timeout_for=working_voters)
     limit_s = partial(session.deadline.server_wait_s, TIMEOUT_S, is_needed=True)
     try:
         session.client.append_entry(wait_s=limit_s())

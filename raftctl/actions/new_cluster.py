@@ -38,7 +38,7 @@ _CHECKSUM_BYTES: Final = 32
 _CHECK_WAIT_S: Final = 600.0
 """The time limit for the last part, after which the node reads the whole backup and writes its state."""
 _RETRY_S: Final = 0.5
-_MAY_START: Final = frozenset({"", IS_IT_THERE, ENDPOINT_HINT})
+_HINTS_WHILE_STARTING: Final = frozenset({"", IS_IT_THERE, ENDPOINT_HINT})
 """A node that is still starting causes errors with one of these hints. Any other hint names a lasting problem."""
 
 
@@ -71,12 +71,10 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         stream.seek(-_CHECKSUM_BYTES, 2)
         checksum = stream.read()
     statuses = _statuses(session, members)
-    # The new cluster's id follows from the backup and the first node. A node that already has that id got this backup.
-    id_if_first = {node: cluster_id_of(checksum, status.incarnation) for node, status in statuses.items()}
-    with_backup = [node for node, status in statuses.items() if status.cluster_id == id_if_first[node]]
-    has_begun = bool(with_backup)
-    first = with_backup[0] if has_begun else next(iter(members))
-    cluster_id = id_if_first[first]
+    holder = _node_with_backup(checksum, statuses)
+    has_begun = holder is not None
+    first = holder if holder is not None else next(iter(members))
+    cluster_id = cluster_id_of(checksum, statuses[first].incarnation)
     cluster = statuses[first].cluster
     to_add = sorted(members.keys() - {first, *_voters_of(cluster_id, statuses)})
 
@@ -85,6 +83,7 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     findings.append(no_living_cluster(members, signs, cluster_id, session.settings.context_name))
     findings.append(room_for_backup(statuses, first, summary.size_bytes))
 
+    lacks_voters = any(node not in statuses[first].membership.voters for node in to_add)
     doing = "finish restoring" if has_begun else "create"
     source = f"a backup of {printable(summary.about.cluster)}"
     return RestorePlan(
@@ -100,8 +99,20 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         first=first,
         cluster_id=cluster_id,
         has_begun=has_begun,
-        has_work=not has_begun or any(node not in statuses[first].membership.voters for node in to_add),
+        has_work=not has_begun or lacks_voters,
     )
+
+
+def _node_with_backup(checksum: bytes, statuses: Mapping[int, NodeStatus]) -> int | None:
+    """Return the node to which an earlier command has uploaded this backup, if there is one.
+
+    The id of a restored cluster is derived from the backup and from the incarnation of the node that received it.
+    So only that node reports the cluster id that is derived from its own incarnation.
+    """
+    for node, status in statuses.items():
+        if status.cluster_id == cluster_id_of(checksum, status.incarnation):
+            return node
+    return None
 
 
 def _restore_steps(summary: Summary, first: int, to_add: list[int], *, has_begun: bool) -> list[str]:
@@ -128,8 +139,8 @@ def choose_context(session: Session, urls: Sequence[str]) -> None:
     if session.flags.context is not None:
         return
     if settings.context_or_none is not None:
-        places = {host_and_port(endpoint_url(url)) for url in urls}
-        if not places.isdisjoint(map(host_and_port, settings.endpoints_or_none)):
+        given = {host_and_port(endpoint_url(url)) for url in urls}
+        if any(host_and_port(endpoint) in given for endpoint in settings.endpoints_or_none):
             return
         name = for_shell(settings.context_name or "")
         session.output.note(
@@ -158,17 +169,22 @@ def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, Nod
         errors = [error for error in answers.values() if isinstance(error, CtlError)]
         if not errors:
             return statuses
-        for error in errors:
-            if error.exit_code is ExitCode.AUTH:
-                raise CtlError(error.code, error.message, unchanged=True, hint=CREDENTIALS_HINT)
-            if not may_be_starting(error):
-                raise error
+        _raise_lasting_error(errors)
         silent = sorted(members.keys() - statuses.keys())
         where = listed(members[node].management for node in silent)
         if not starting.again(f" for {where}"):
             message = f"{node_list(silent, 'does', 'do')} not answer at {where}"
             raise CtlError("unreachable", message, unchanged=True, hint="start each node with an empty data directory")
         answers = ask_again(client, answers)
+
+
+def _raise_lasting_error(errors: Sequence[CtlError]) -> None:
+    """Raise the first error that waiting for a node to start cannot end."""
+    for error in errors:
+        if error.exit_code is ExitCode.AUTH:
+            raise CtlError(error.code, error.message, unchanged=True, hint=CREDENTIALS_HINT)
+        if not may_be_starting(error):
+            raise error
 
 
 def ask_again(client: HttpClusterClient, last: Mapping[str, NodeStatus | CtlError]) -> dict[str, NodeStatus | CtlError]:
@@ -180,7 +196,9 @@ def ask_again(client: HttpClusterClient, last: Mapping[str, NodeStatus | CtlErro
 
 def may_be_starting(error: CtlError) -> bool:
     """Return whether a node that is starting causes this error."""
-    return error.code == "unreachable" and (isinstance(error, NoTimeLeftError) or error.hint in map(Advice, _MAY_START))
+    if error.code != "unreachable":
+        return False
+    return isinstance(error, NoTimeLeftError) or any(error.hint == Advice(hint) for hint in _HINTS_WHILE_STARTING)
 
 
 def _neighbours(session: Session, summary: Summary, members: Mapping[int, Address]) -> SignsOfLife:
@@ -204,11 +222,12 @@ def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[
     settings = session.settings
     with suppress(CtlError):  # --endpoint needs no readable configuration file
         for name, entry in read_config().contexts.items():
-            known = last_reached(name)
-            is_used = name == settings.context_name and settings.endpoints_are_of_context
-            has_cluster = known is not None or bool(entry.cluster_id)
-            addresses = [Address(management=url) for url in known.nodes] if known else []
-            if (is_used and has_cluster) or _overlap(addresses, members):
+            reached = last_reached(name)
+            is_current = name == settings.context_name and settings.endpoints_are_of_context
+            knows_a_cluster = reached is not None or bool(entry.cluster_id)
+            reached_addresses = [Address(management=url) for url in reached.nodes] if reached else []
+            # The current context leads to these members anyway. Any other context counts only if it has seen one of them.
+            if (is_current and knows_a_cluster) or _overlap(reached_addresses, members):
                 measured = f"context {printable(name)} knows an earlier cluster here, and the new cluster will be empty"
                 required = "start the nodes on their earlier data directories, or restore a backup"
                 return [warning("first-cluster", measured, required)]
@@ -219,12 +238,13 @@ def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: S
     """Look for nodes that still run in an earlier cluster of these members.
 
     An earlier cluster is one that shares an address with the members, and its other addresses are polled. The
-    candidates are `clusters`, and every cluster that a context has reached. `survey` gets the latter separately,
-    because a remembered address may have another use by now.
+    candidates are `clusters`, and every cluster that a context has reached.
     """
-    reached = [[Address(management=url) for url in urls] for urls in known_members()]
-    remembered = [address.management for address in _addresses_beside(members, reached)]
-    return survey(session, _addresses_beside(members, clusters), remembered)
+    reached_clusters = [[Address(management=url) for url in urls] for urls in known_members()]
+    # A remembered address may have another use by now. So it is passed as one of `others`, which count only if they
+    # return a status.
+    remembered_urls = [address.management for address in _addresses_beside(members, reached_clusters)]
+    return survey(session, _addresses_beside(members, clusters), others=remembered_urls)
 
 
 def _addresses_beside(members: Mapping[int, Address], clusters: Sequence[Sequence[Address]]) -> list[Address]:

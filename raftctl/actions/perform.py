@@ -56,28 +56,34 @@ def approve(session: Session, *plans: Plan) -> bool:
         for plan in judged:
             enforce(plan.findings, plan.what)
         return False
-    for plan in judged:
-        error = refusal(plan.findings, plan.what)
-        if error is not None:
-            if session.flags.verbose:
-                session.output.note(rules_table(plan.findings))
-            raise error
+    _raise_first_refusal(session, judged)
     # A single mild plan asks no question, so the node's own refusal is enough.
-    if len(judged) > 1 or judged[0].tier is not Tier.MILD:
+    is_single_mild_plan = len(judged) == 1 and judged[0].tier is Tier.MILD
+    if not is_single_mild_plan:
         _check_roles(session, judged)
     _ask(session, judged)
     return True
 
 
+def _raise_first_refusal(session: Session, plans: Sequence[Plan]) -> None:
+    """Raise the error of the first plan that a rule refuses. With `--verbose`, print all rules of that plan first."""
+    for plan in plans:
+        error = refusal(plan.findings, plan.what)
+        if error is not None:
+            if session.flags.verbose:
+                session.output.note(rules_table(plan.findings))
+            raise error
+
+
 def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     """Check the caller's role on the nodes that act. For a plan without a node, check the role on the leader."""
     role = ROLES.get(plans[0].name)
-    seen = session.seen
-    if role is None or seen is None:
+    observed = session.seen
+    if role is None or observed is None:
         return
-    default_node = seen.view.node_id if seen.view else 0
+    default_node = observed.view.node_id if observed.view else 0
     acting = {plan.node or default_node for plan in plans}
-    answering = [node for node in sorted(acting) if seen.status(node) is not None]
+    answering = [node for node in sorted(acting) if observed.status(node) is not None]
     check_role(session, role, answering, plans[0].what)
 
 
@@ -121,22 +127,31 @@ def perform_on_fit(
         _warn_of_skipped(session, one)
     if not _explain_or_approve(session, actions):
         return
-    outcome = _Outcome(skips=frozenset() if strict else _FAILURES_OF_ONE_NODE)
+    outcome = _Outcome(skippable=frozenset() if strict else _FAILURES_OF_ONE_NODE)
     try:
         _do(session, actions, outcome)
     finally:
-        failed = [
-            LeftOut(node, f"node {node} failed ({error.message})", later.with_options(node=node))
-            for node, error in outcome.unfit.items()
-        ]
-        if outcome.results:
-            for one in failed:
-                _warn_of_skipped(session, one)
-        _show_results(session, actions, outcome.results, [*left_out, *failed])
-    if failed and not outcome.results:
-        raise outcome.unfit[failed[0].node]
-    if left_out or failed:
+        _show_results_and_skipped(session, actions, outcome, left_out, later)
+    if outcome.unfit and not outcome.results:
+        first_error = next(iter(outcome.unfit.values()))
+        raise first_error
+    if left_out or outcome.unfit:
         session.exit_code = ExitCode.DEGRADED
+
+
+def _show_results_and_skipped(
+    session: Session, actions: Sequence[Action], outcome: _Outcome, left_out: Sequence[LeftOut], later: Command
+) -> None:
+    """Print the results, with a row for each node that was left out or has failed. Print nothing if no node was served."""
+    if not outcome.results:
+        return
+    failed = [
+        LeftOut(node, f"node {node} failed ({error.message})", later.with_options(node=node))
+        for node, error in outcome.unfit.items()
+    ]
+    for skipped in failed:
+        _warn_of_skipped(session, skipped)
+    _show_results(session, actions, outcome.results, [*left_out, *failed])
 
 
 def _explain_or_approve(session: Session, actions: Sequence[Action]) -> bool:
@@ -203,7 +218,9 @@ def by_default(session: Session, observed: Observation, chosen: int) -> int:
     """
     endpoints = session.settings.endpoints
     address = observed.membership.nodes.get(chosen)
-    if len(endpoints) == 1 and address is not None and host_and_port(address.management) != host_and_port(endpoints[0]):
+    if len(endpoints) != 1 or address is None:
+        return chosen
+    if host_and_port(address.management) != host_and_port(endpoints[0]):
         session.output.warn(
             f"this command acts on node {chosen}: --endpoint only finds the cluster, and --node N selects a node"
         )
@@ -227,13 +244,15 @@ class _Sent(msgspec.Struct, frozen=True):
 class _Outcome(msgspec.Struct):
     """What has become of some actions so far.
 
+    `_do` adds to an outcome instead of returning one, so that its caller can print the results even after an error.
+
     Attributes:
-        skips: The errors after which the other nodes are still served.
+        skippable: The errors after which the other nodes are still served.
         unfit: The nodes that had such an error.
         results: The effects that were observed.
     """
 
-    skips: frozenset[ExitCode] = frozenset()
+    skippable: frozenset[ExitCode] = frozenset()
     unfit: dict[int, CtlError] = {}
     results: list[ActionReply] = []
 
@@ -247,19 +266,26 @@ def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
     preparations = [action.first for action in actions if action.first is not None]
     if preparations:
         # The preparations share `unfit`, so a node that fails one is skipped below. Their results are not shown.
-        _do(session, preparations, _Outcome(skips=outcome.skips, unfit=outcome.unfit))
+        _do(session, preparations, _Outcome(skippable=outcome.skippable, unfit=outcome.unfit))
     waiting, refused = _send_all(session, actions, outcome)
     if waiting:
-        with session.output.progress() if waiting[0].action.catches_up else nullcontext() as bar:
+        shows_progress = bool(waiting[0].action.catches_up)
+        with session.output.progress() if shows_progress else nullcontext() as bar:
             _await_effects(session, waiting, outcome.results, bar)
     if refused is None:
         return
-    # The node's message says that nothing was changed. That is wrong if earlier requests have succeeded.
-    if refused.code == "precondition_failed" and (preparations or outcome.results):
-        done = "a part of the plan was carried out" if outcome.results else "the snapshot was taken"
-        message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
-        raise CtlError(refused.code, message, hint="repeat the command", status=refused.status) from refused
+    # With this code, the node's message says that nothing was changed. That is wrong if earlier requests have succeeded.
+    if refused.code == "precondition_failed":
+        if outcome.results:
+            raise _rest_refused("a part of the plan was carried out", refused) from refused
+        if preparations:
+            raise _rest_refused("the snapshot was taken", refused) from refused
     raise refused
+
+
+def _rest_refused(done: str, refused: CtlError) -> CtlError:
+    message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
+    return CtlError(refused.code, message, hint="repeat the command", status=refused.status)
 
 
 def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) -> tuple[list[_Sent], CtlError | None]:
@@ -275,7 +301,7 @@ def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) ->
         try:
             sent = _send(session, action)
         except CtlError as error:
-            if action.node is None or error.exit_code not in outcome.skips:
+            if action.node is None or error.exit_code not in outcome.skippable:
                 return waiting, error
             outcome.unfit[action.node] = error
             continue
@@ -305,7 +331,7 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
     last_state = ""
     waiting = list(sent)
     while waiting and not session.deadline.is_over:
-        acting = [one.action.node for one in waiting if one.action.node is not None]
+        acting = [request.action.node for request in waiting if request.action.node is not None]
         observed = session.client.observe(full_timeout_for=acting)
         waiting = _collect_effects(waiting, observed, results)
         if not waiting:
@@ -314,13 +340,9 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
         if bar is not None:
             show_catch_up(bar, observed, waiting[0].action.catches_up or 0)
         # Without an explicit --timeout, wait for as long as a node is still working on the request.
-        if not session.has_timeout and any(one.action.works(observed) for one in waiting):
+        if not session.has_timeout and any(request.action.works(observed) for request in waiting):
             session.deadline.restart()
-        # The error at the end describes the cluster. A poll that the deadline may have cut short, or that leaves a node
-        # unknown, is used for that only if there is no earlier one.
-        is_poll_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
-        if observed.statuses and (is_poll_complete or not last_state):
-            last_state = condition(observed)
+        last_state = _state_to_report(session, observed, last_state)
         if not session.deadline.again():
             break
     if waiting:
@@ -330,19 +352,33 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
     session.changes.seen()
 
 
+def _state_to_report(session: Session, observed: Observation, earlier_state: str) -> str:
+    """Return how the error `not_observed` should describe the cluster: by this poll, or else by `earlier_state`.
+
+    A poll is incomplete if the deadline may have cut it short, or if it leaves a node unknown. Such a poll is used
+    only if there is no earlier one.
+    """
+    is_poll_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
+    if not observed.statuses:
+        return earlier_state
+    if is_poll_complete:
+        return condition(observed)
+    return earlier_state or condition(observed)
+
+
 def _collect_effects(waiting: Sequence[_Sent], observed: Observation, results: list[ActionReply]) -> list[_Sent]:
     """Add the effects that a poll shows to `results`, and return the requests whose effect it does not show."""
-    left = []
-    for one in waiting:
-        detail = one.action.seen(observed)
+    still_waiting = []
+    for request in waiting:
+        detail = request.action.seen(observed)
         if detail is None:
-            left.append(one)
+            still_waiting.append(request)
             continue
-        result = msgspec.structs.replace(one.reply, observed=True, detail=detail)
+        result = msgspec.structs.replace(request.reply, observed=True, detail=detail)
         if observed.leader is not None:
             result = msgspec.structs.replace(result, leader=observed.leader.node_id, term=observed.leader.term)
         results.append(result)
-    return left
+    return still_waiting
 
 
 def _not_observed(sent: _Sent, timeout_s: float, last_state: str) -> CtlError:
@@ -367,15 +403,21 @@ def _show_results(
     if not_done:
         rows = sorted((*results, *not_done), key=lambda row: row.node)
     else:
-        position = {action.node: at for at, action in enumerate(actions)}
-        rows = sorted(results, key=lambda row: (position.get(row.node, 0), row.node))
+        rows = _in_order_of(actions, results)
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
     lines = []
     for row in rows:
         text = f"node {row.node}: {printable(row.detail)}" if row in not_done else _result_line(row)
         lines.append(session.output.prose(text))
     names = [row.node for row in rows if row not in not_done]
-    session.output.show_one_or_more("action", data, list(dict.fromkeys(lines)), names=names)
+    distinct_lines = list(dict.fromkeys(lines))
+    session.output.show_one_or_more("action", data, distinct_lines, names=names)
+
+
+def _in_order_of(actions: Sequence[Action], results: Sequence[ActionReply]) -> list[ActionReply]:
+    """Return the results in the order in which the actions name their nodes."""
+    position_of = {action.node: position for position, action in enumerate(actions)}
+    return sorted(results, key=lambda result: (position_of.get(result.node, 0), result.node))
 
 
 def _result_line(reply: ActionReply) -> str:
@@ -391,13 +433,14 @@ def _result_line(reply: ActionReply) -> str:
 
 def sentence(reply: ActionReply) -> str:
     """Return the result as text, and say so if nothing was changed."""
-    text = _effect_text(reply)
+    effect = _effect_text(reply)
+    detail = printable(reply.detail)
     # The node's own text already says if there was nothing to change, except for `allow_next_revert`.
-    if text is None and reply.detail and reply.action != "allow_next_revert":
-        return printable(reply.detail)
-    if not text:
-        action_name = reply.action.replace("_", " ")
-        text = printable(reply.detail) or f"{action_name} done"
+    is_detail_enough = bool(reply.detail) and reply.action != "allow_next_revert"
+    if effect is None and is_detail_enough:
+        return detail
+    action_name = reply.action.replace("_", " ")
+    text = effect or detail or f"{action_name} done"
     return text if reply.changed else f"{text} (nothing to change)"
 
 

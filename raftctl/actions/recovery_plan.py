@@ -47,11 +47,11 @@ def plan_recovery(
     plan = make_plan(choice, time.time())
     error = refusal(findings, f"recover cluster {choice.cluster}")
     warn_of(session, findings)
-    dry_run = session.flags.dry_run
-    target = to if error is None else None
-    if target is not None:
-        _write(path_of(target, "--to", code="usage"), encode_plan(plan), dry_run=dry_run)
-    written_file = None if dry_run else target
+
+    written_file = None
+    if to is not None and error is None:
+        _write(path_of(to, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
+        written_file = None if session.flags.dry_run else to
 
     data = msgspec.to_builtins(plan, str_keys=True) | {
         "committed": msgspec.to_builtins(choice.committed),
@@ -59,7 +59,7 @@ def plan_recovery(
         "loses_nothing": choice.loses_nothing and not plan.skips_damaged,
         "rules": list(findings),
         "file": written_file,
-        "changed": target is not None,
+        "changed": to is not None and error is None,
     }
     view = recovery_view(choice, written_file, is_refused=error is not None)
     session.output.show("recovery-plan", data, view, names=[plan.chosen])
@@ -69,8 +69,9 @@ def plan_recovery(
 
 def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
     """Return the plan. Its term and index are higher than any term and index that the old cluster can have used."""
-    last = [report.last for report in choice.survivors]
-    term, index = first_numbers(max(one.term for one in last), max(one.index for one in last), now_s)
+    highest_term = max(report.last.term for report in choice.survivors)
+    highest_index = max(report.last.index for report in choice.survivors)
+    term, index = first_numbers(highest_term, highest_index, now_s)
     chosen = choice.chosen
     return RecoveryPlan(
         cluster=choice.cluster,
@@ -87,8 +88,8 @@ def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
         members=tuple(
             Member(node, address.raft, address.management) for node, address in sorted(choice.configuration.nodes.items())
         ),
-        # A start is one boot of a node. The start of a removed node is left out, so that the node is told to stop
-        # if it still runs, and is not taken for a sign that the old majority is alive.
+        # The start of a removed node is left out, so that the node is told to stop if it still runs, and is not
+        # taken for a sign that the old majority is alive.
         starts=tuple(start for start in _starts(choice.survivors) if not choice.was_removed(start.node_id)),
         skips_damaged=chosen.leaves_keys_out,
     )
@@ -99,17 +100,24 @@ def _entry(log_id: LogId) -> EntryId:
 
 
 def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
-    """Return the latest start of each node, as far as any survivor knows it."""
+    """Return the latest start of each incarnation of a node, as far as any survivor knows it. A start is one boot."""
     latest: dict[tuple[int, str], Start] = {}
     for report in reports:
-        identity = report.identity
-        starts = [Start(identity.node_id, identity.incarnation, *identity.start)] if identity.start is not None else []
-        starts += [Start(other.node_id, other.incarnation, *other.boot) for other in identity.known_starts]
-        for start in starts:
-            known = latest.get((start.node_id, start.incarnation))
-            if known is None or known.number < start.number:
-                latest[start.node_id, start.incarnation] = start
-    return tuple(latest[key] for key in sorted(latest))
+        for start in _starts_known_to(report):
+            incarnation = (start.node_id, start.incarnation)
+            if incarnation not in latest or latest[incarnation].number < start.number:
+                latest[incarnation] = start
+    return tuple(latest[incarnation] for incarnation in sorted(latest))
+
+
+def _starts_known_to(report: Report) -> list[Start]:
+    """Return a survivor's own start, and the starts of other nodes that it has recorded."""
+    identity = report.identity
+    starts = []
+    if identity.start is not None:
+        starts.append(Start(identity.node_id, identity.incarnation, *identity.start))
+    starts += [Start(other.node_id, other.incarnation, *other.boot) for other in identity.known_starts]
+    return starts
 
 
 _REPORT_BYTES_MAX = 64 * 1024 * 1024

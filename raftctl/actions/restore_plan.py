@@ -56,6 +56,10 @@ class Request(NamedTuple):
     deletes: bool = False
     unconfirmed: bool = False
 
+    @property
+    def is_replay(self) -> bool:
+        return self.after is not None
+
     def selects(self, key: bytes) -> bool:
         is_chosen = key in self.only if self.only else key.startswith(self.prefix)
         return is_chosen and not key.startswith(OWN_PREFIX)
@@ -91,21 +95,22 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
     remarks: list[Hint]
 
 
-def fate_of(change: Change, request: Request, history: History, end: int) -> Fate | None:
+def fate_of(change: Change, request: Request, history: History, last_index: int) -> Fate | None:
     """Return what happens to a key that differs, or None if the request does not cover the key.
 
     `change.saved` is the key's revision in the backup, and `change.revision` is its revision in the cluster. Each is
-    None if that side lacks the key. `end` is the last log index of the backup.
+    None if that side lacks the key. `last_index` is the last log index of the backup.
     """
     if request.missing and change.revision is not None:
         return None
     if change.saved is None:  # only the cluster has the key
-        return _fate_of_extra_key(change.revision or 0, request, history, end)
+        return _fate_of_extra_key(change.revision or 0, request, history, last_index)
     if request.after is not None:
         replayed_after = max(request.after, history.applied)
         if change.saved <= replayed_after:
             return None
-        if (change.revision or 0) > history.newer:
+        has_cluster_newer_write = (change.revision or 0) > history.newer
+        if has_cluster_newer_write:
             return Fate.KEPT
     if change.saved > history.possible:
         return Fate.ABANDONED
@@ -114,7 +119,7 @@ def fate_of(change: Change, request: Request, history: History, end: int) -> Fat
     return Fate.ADDED if change.revision is None else Fate.REPLACED
 
 
-def _fate_of_extra_key(revision: int, request: Request, history: History, end: int) -> Fate | None:
+def _fate_of_extra_key(revision: int, request: Request, history: History, last_index: int) -> Fate | None:
     """Return what happens to a key that the cluster has at `revision`, but the backup lacks."""
     if request.after is not None:
         # A replay takes the key for deleted only if the disk once had it: the key was written before the replayed part
@@ -125,9 +130,10 @@ def _fate_of_extra_key(revision: int, request: Request, history: History, end: i
             return None
     if not request.deletes:
         return Fate.LEFT
+    if request.after is None or request.unconfirmed:
+        return Fate.DELETED
     # A deletion leaves no revision, so it counts as committed only if the disk's whole log does.
-    is_confirmed = request.after is None or history.confirmed == end
-    return Fate.DELETED if is_confirmed or request.unconfirmed else Fate.UNCONFIRMED
+    return Fate.DELETED if history.confirmed == last_index else Fate.UNCONFIRMED
 
 
 class Planner:
@@ -150,21 +156,10 @@ class Planner:
                 named.
         """
         about = self._backup.about
-        request = self._request
-        keys = self._keys
-        for change in differences(self._saved(), self._present()):
-            fate = fate_of(change, request, self._history, about.last_log_id.index)
-            if fate is not None:
-                keys[fate].add(change.key)
-            if fate in {Fate.ADDED, Fate.REPLACED, Fate.DELETED}:
-                changes.add(change)
-        if self._not_in_backup and not request.deletes:
-            names = printable(b", ".join(sorted(self._not_in_backup)).decode("utf-8", "backslashreplace"))
-            hint = Advice("check the spelling", Command("backup list", FILE), "or try another backup")
-            raise CtlError("key_not_found", f"the backup has no key {names}", hint=hint)
+        self._compare(changes)
+        self._check_named_keys()
         effect = self._effect()
         remarks = self._remarks()
-        is_replay = request.after is not None
         return RestorePlan(
             name="restore_keys",
             what=f"{_in_words(effect)} in cluster {printable(cluster)} from the backup of {printable(about.taken_at)}",
@@ -173,20 +168,46 @@ class Planner:
             has_work=bool(effect.written or effect.deleted),
             findings=self._findings(),
             steps=[*self._changes_in_words(), *remarks],
-            details={
-                "cluster": cluster,
-                "written": effect.written,
-                "replaced": keys[Fate.REPLACED].count,
-                "deleted": effect.deleted,
-                "newer_left": 0 if is_replay else keys[Fate.LEFT].count,
-                "deletions_left": keys[Fate.LEFT].count if is_replay else 0,
-                "skipped": [*keys[Fate.KEPT].names, *keys[Fate.UNCONFIRMED].names],
-                "keys": {fate.value: {"count": some.count, "names": some.names} for fate, some in keys.items()},
-            },
+            details=self._details(cluster, effect),
             changes=changes,
-            keys=keys,
+            keys=self._keys,
             remarks=remarks,
         )
+
+    def _compare(self, changes: Changes) -> None:
+        """Count each differing key under its fate in `_keys`, and add those that are to be changed to `changes`.
+
+        This reads the whole backup, which also completes `_selected` and `_not_in_backup`. The plan is worded from these.
+        """
+        last_index = self._backup.about.last_log_id.index
+        for change in differences(self._saved(), self._present()):
+            fate = fate_of(change, self._request, self._history, last_index)
+            if fate is not None:
+                self._keys[fate].add(change.key)
+            if fate in {Fate.ADDED, Fate.REPLACED, Fate.DELETED}:
+                changes.add(change)
+
+    def _check_named_keys(self) -> None:
+        """Refuse named keys that the backup lacks, unless the request is to delete such keys."""
+        if self._not_in_backup and not self._request.deletes:
+            names = printable(b", ".join(sorted(self._not_in_backup)).decode("utf-8", "backslashreplace"))
+            hint = Advice("check the spelling", Command("backup list", FILE), "or try another backup")
+            raise CtlError("key_not_found", f"the backup has no key {names}", hint=hint)
+
+    def _details(self, cluster: str, effect: Effect) -> dict[str, object]:
+        """Return the fields that the plan adds to its JSON."""
+        keys = self._keys
+        is_replay = self._request.is_replay
+        return {
+            "cluster": cluster,
+            "written": effect.written,
+            "replaced": keys[Fate.REPLACED].count,
+            "deleted": effect.deleted,
+            "newer_left": 0 if is_replay else keys[Fate.LEFT].count,
+            "deletions_left": keys[Fate.LEFT].count if is_replay else 0,
+            "skipped": [*keys[Fate.KEPT].names, *keys[Fate.UNCONFIRMED].names],
+            "keys": {fate.value: {"count": of_fate.count, "names": of_fate.names} for fate, of_fate in keys.items()},
+        }
 
     def _effect(self) -> Effect:
         request = self._request
@@ -194,7 +215,7 @@ class Planner:
         replaces_most_keys = replaced >= _MANY_KEYS and 2 * replaced > (self._backup.summary.keys or 0)
         selects_all_keys = not (request.prefix or request.only)
         # `Effect.replaced` counts values that give way to older ones. A replay of committed writes brings newer ones.
-        replays_committed_writes = request.after is not None and not request.unconfirmed
+        replays_committed_writes = request.is_replay and not request.unconfirmed
         return Effect(
             written=self._keys[Fate.ADDED].count + replaced,
             replaced=0 if replays_committed_writes else replaced,
@@ -205,8 +226,7 @@ class Planner:
     def _findings(self) -> list[Finding]:
         """Return the rule `disk-deletes`, which applies if a backup of a disk is to delete keys outside a replay."""
         is_of_disk = self._backup.about.committed is not None
-        is_replay = self._request.after is not None
-        if not is_of_disk or is_replay or not self._request.deletes:
+        if not is_of_disk or self._request.is_replay or not self._request.deletes:
             return []
         deleted = self._keys[Fate.DELETED].count
         return [
@@ -221,13 +241,13 @@ class Planner:
         ]
 
     def _changes_in_words(self) -> list[str]:
-        is_replay = self._request.after is not None
+        is_replay = self._request.is_replay
         added = "added (never in the cluster, or deleted there)" if is_replay else "added"
         value = "a newer value" if is_replay else "an older value (--missing skips these)"
         return self._lines({Fate.ADDED: added, Fate.REPLACED: f"overwritten with {value}", Fate.DELETED: "deleted"})
 
     def _remarks(self) -> list[Hint]:
-        is_replay = self._request.after is not None
+        is_replay = self._request.is_replay
         remarks: list[Hint] = [self._history.note] if self._history.note else []
         if not self._selected and not self._request.only:
             remarks.append(Advice("the backup has none of the selected keys", see("backup list", FILE)))
@@ -282,12 +302,11 @@ def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Chang
     """Yield the differences between two sequences of rows that are both sorted by key."""
     saved = next(wanted, None)
     current = next(present, None)
-    while saved is not None or current is not None:
-        if current is None or (saved is not None and saved.key < current.key):
-            assert saved is not None
+    while saved is not None and current is not None:
+        if saved.key < current.key:
             yield Change(saved.key, saved.value, None, saved.revision)
             saved = next(wanted, None)
-        elif saved is None or current.key < saved.key:
+        elif current.key < saved.key:
             yield Change(current.key, None, current.revision)
             current = next(present, None)
         else:
@@ -295,3 +314,11 @@ def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Chang
                 yield Change(saved.key, saved.value, current.revision, saved.revision)
             saved = next(wanted, None)
             current = next(present, None)
+
+    # One side has ended, so it lacks all remaining keys of the other side.
+    while saved is not None:
+        yield Change(saved.key, saved.value, None, saved.revision)
+        saved = next(wanted, None)
+    while current is not None:
+        yield Change(current.key, None, current.revision)
+        current = next(present, None)

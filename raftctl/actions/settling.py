@@ -21,7 +21,7 @@ _ELECTIONS: Final = 5
 _STALL_S: Final = 10.0
 """How long a busy disk may stall, however short the elections are."""
 _POLL_EVERY_S: Final = 0.2
-_MAY_PASS_SOON: Final = TRANSIENT_RULES | {"target-reachable", "target-caught-up"}
+_BRIEFLY_FAILING_RULES: Final = TRANSIENT_RULES | {"target-reachable", "target-caught-up"}
 """The rules that a healthy cluster may fail for a moment."""
 
 
@@ -34,19 +34,19 @@ class Settling:
 
     def __init__(self, session: Session, first: Observation, most_s: float = math.inf) -> None:
         election_s = max((status.election_timeout_max_ms or 0.0 for status in first.statuses), default=0.0) / 1000
-        self._short = Deadline(min(most_s, TRANSIENT_S))
-        self._long = Deadline(min(most_s, max(_STALL_S, _ELECTIONS * election_s)))
+        self._for_any_cluster = Deadline(min(most_s, TRANSIENT_S))
+        self._if_likely_to_settle = Deadline(min(most_s, max(_STALL_S, _ELECTIONS * election_s)))
         self._output = session.output
         self._is_noted = False
 
     def again(self, observed: Observation) -> bool:
         """Wait a moment, and return whether the caller should poll again."""
-        if self._short.again(_POLL_EVERY_S):
+        if self._for_any_cluster.again(_POLL_EVERY_S):
             return True
-        if not _may_settle(observed) or not self._long.again(_POLL_EVERY_S):
+        if not _may_settle(observed) or not self._if_likely_to_settle.again(_POLL_EVERY_S):
             return False
         if not self._is_noted:
-            self._output.note(f"waiting up to {math.ceil(self._long.left_s)} s for the cluster to settle")
+            self._output.note(f"waiting up to {math.ceil(self._if_likely_to_settle.left_s)} s for the cluster to settle")
             self._is_noted = True
         return True
 
@@ -74,7 +74,15 @@ def _may_settle(observed: Observation) -> bool:
     members = observed.membership.members
     if not members:
         return False
-    return all(map(observed.runs, members)) or (observed.leader is None and observed.quorum.reached)
+    if all(map(observed.runs, members)):
+        return True
+    return observed.leader is None and observed.quorum.reached
+
+
+def _fails_only_briefly(session: Session, action: Action) -> bool:
+    """Return whether rules refuse an action despite `--override`, but only rules that a healthy cluster may fail."""
+    refusing = {finding.rule for finding in action.findings if finding.verdict.refuses} - {*session.flags.override}
+    return bool(refusing) and refusing <= _BRIEFLY_FAILING_RULES
 
 
 def settled_plan(
@@ -92,8 +100,7 @@ def settled_plan(
     settling = Settling(session, observed, 0.0 if only_shows else session.timeout_s / 2)
     while True:
         action = plan(observed)
-        failed = {one.rule for one in action.findings if one.verdict.refuses} - {*session.flags.override}
-        may_pass = bool(failed) and failed <= _MAY_PASS_SOON and _may_settle(observed)
-        if not may_pass or not settling.again(observed):
+        is_worth_waiting = _fails_only_briefly(session, action) and _may_settle(observed)
+        if not is_worth_waiting or not settling.again(observed):
             return action
         observed = observe()

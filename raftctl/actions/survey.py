@@ -28,10 +28,16 @@ def survey(session: Session, addresses: Collection[Address], others: Collection[
     answers = session.engine_at(urls).statuses_at(urls) if urls else {}
     statuses = {url: answer for url, answer in answers.items() if isinstance(answer, NodeStatus)}
     reasons = _reasons_for_silence(addresses, answers, statuses)
-    timeout_s = session.settings.request_timeout_s
-    listening = call_all(lambda place: accepts_connections(place, timeout_s), list(reasons)) if reasons else []
-    unidentified = {place: reasons[place] for place, is_listening in zip(reasons, listening, strict=True) if is_listening}
-    return SignsOfLife(statuses, unidentified)
+    return SignsOfLife(statuses, _still_listening(reasons, session.settings.request_timeout_s))
+
+
+def _still_listening(reasons: Mapping[str, str], timeout_s: float) -> dict[str, str]:
+    """Return the silent addresses that accept a connection, each with the reason why it gave no status."""
+    silent = list(reasons)
+    if not silent:
+        return {}
+    accepts = call_all(lambda address: accepts_connections(address, timeout_s), silent)
+    return {address: reasons[address] for address, is_listening in zip(silent, accepts, strict=True) if is_listening}
 
 
 def _reasons_for_silence(
@@ -48,5 +54,8 @@ def _reasons_for_silence(
         if host_and_port(address.management) in answered or (address.raft and address.raft in advertised):
             continue
         why = str(answers.get(address.management, "it has no management address"))
-        reasons |= {place: why for place in (address.management, address.raft) if place}
+        if address.management:
+            reasons[address.management] = why
+        if address.raft:
+            reasons[address.raft] = why
     return reasons

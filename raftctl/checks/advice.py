@@ -38,22 +38,29 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
     """
     advice = with_recovery_in_pods(Advice(hint)) if observed.is_in_pods else Advice(hint)
     steps: list[Step] = []
-    for at, (text, command) in enumerate(advice.steps):
+    for position, (text, command) in enumerate(advice.steps):
         if command is None:
             steps.append(Step(text))
             continue
         is_prepared = any(earlier.command is None for earlier in steps)  # an earlier step is work for a person
-        failed = _refusing(observed, command, run, is_prepared=is_prepared)
-        # `no-lock` can be overridden, but that is never advised, because a run may be in progress.
-        blocking = [one for one in failed if not one.overridable or one.rule == "no-lock"]
+        refusing = _refusing(observed, command, run, is_prepared=is_prepared)
+        blocking = [rule for rule in refusing if not _may_advise_override(rule)]
         if blocking:
-            rest = Advice(*advice.steps[at + 1 :]).with_commands(Command.by_hand)
-            return Advice(*steps, Step(text, command.by_hand()), f"{NOT_YET}: {blocking[0].measured}", rest)
-        if failed:
-            steps.append(Step(text, command.by_hand().with_options(override=[one.rule for one in failed])))
-        else:
-            steps.append(Step(text, command))
+            later_steps = Advice(*advice.steps[position + 1 :]).with_commands(Command.by_hand)
+            return Advice(*steps, Step(text, command.by_hand()), f"{NOT_YET}: {blocking[0].measured}", later_steps)
+        steps.append(Step(text, _with_overrides(command, refusing)))
     return Advice(*steps)
+
+
+def _may_advise_override(refusing: Finding) -> bool:
+    # `no-lock` can be overridden, but that is never advised, because a run may be in progress.
+    return refusing.overridable and refusing.rule != "no-lock"
+
+
+def _with_overrides(command: Command, refusing: list[Finding]) -> Command:
+    if not refusing:
+        return command
+    return command.by_hand().with_options(override=[one.rule for one in refusing])
 
 
 def _refusing(observed: Observation, command: Command, run: RunSummary | None, *, is_prepared: bool) -> list[Finding]:
@@ -63,7 +70,9 @@ def _refusing(observed: Observation, command: Command, run: RunSummary | None, *
         is_prepared: A person acts on the command's node first, so what the node reports now is ignored.
     """
     row = COMMANDS.get(command.path)
-    if row is None or command.takes_over_run or isinstance(command, EngineCommand) or not observed.membership.configs:
+    if row is None or isinstance(command, EngineCommand):  # not a command of raftctl
+        return []
+    if command.takes_over_run or not observed.membership.configs:
         return []
     if Needs.LOCK in row.needs and run is not None and run.running:
         return [finding("no-lock", False, run.text, "no other runbook is running")]
@@ -72,7 +81,7 @@ def _refusing(observed: Observation, command: Command, run: RunSummary | None, *
         findings.append(has_leader(observed))
     if Needs.SETTLED in row.needs and not observed.is_etcd:
         findings.append(config_settled(observed, None))
-    if Needs.QUORUM in row.needs and not (observed.is_etcd or is_prepared):
+    if Needs.QUORUM in row.needs and not observed.is_etcd and not is_prepared:
         findings.append(voters_have_quorum(observed, observed.membership.voters))
     if Needs.DEFRAGMENT in row.needs:
         findings += defragment_rules(observed)
@@ -87,11 +96,11 @@ def _rules_of_rejoin(observed: Observation, command: Command, *, is_prepared: bo
     if not isinstance(node, int):  # the reader has to fill it in
         return []
     # What a follower reports now says nothing about its state after a person has worked on it.
-    by_then = observed.without(node) if is_prepared and not observed.leads(node) else observed
+    after_preparation = observed.without(node) if is_prepared and not observed.leads(node) else observed
     if observed.is_etcd:
-        return rebuild_rules(by_then, node, {}, None)
+        return rebuild_rules(after_preparation, node, {}, None)
     status = observed.status(node)
     keeps_vote = status is not None and not status.directory_gone and not has_lost_vote(observed, node)
     if keeps_vote and not command.options.get("blank"):
-        return rejoin_rules(by_then, node, None)
-    return blank_rules(by_then, node, None, starts=False)
+        return rejoin_rules(after_preparation, node, None)
+    return blank_rules(after_preparation, node, None, starts=False)

@@ -48,19 +48,29 @@ class Report(msgspec.Struct, frozen=True):
 def examine(facts: DoctorInput) -> Report:
     """Check every rule, and return the findings, the worst first."""
     rules = etcd_rules.RULES if facts.now.is_etcd else _engine_rules()
-    found = [
-        msgspec.structs.replace(one, rule=name, fix=workable(facts.now, one.fix, facts.run))
+    diagnoses = [
+        msgspec.structs.replace(diagnosis, rule=name, fix=workable(facts.now, diagnosis.fix, facts.run))
         for name, rule in rules.items()
-        for one in rule(facts)
+        for diagnosis in rule(facts)
     ]
-    found = with_run(facts, found)
-    if _is_given_up(facts):
-        found = [one for one in found if one.rule == "alarms"]
-    if facts.half_restored is not None and not facts.now.statuses:
-        without_fix = [msgspec.structs.replace(one, fix="") for one in found if one.about != facts.half_restored]
-        found = [_half_restored(facts, facts.half_restored), *without_fix]
+    diagnoses = with_run(facts, diagnoses)
+    diagnoses = _without_harmful_advice(facts, diagnoses)
     order = list(Severity)
-    return Report(list(rules), sorted(found, key=lambda one: -order.index(one.severity)))
+    worst_first = sorted(diagnoses, key=lambda diagnosis: -order.index(diagnosis.severity))
+    return Report(list(rules), worst_first)
+
+
+def _without_harmful_advice(facts: DoctorInput, diagnoses: list[Diagnosis]) -> list[Diagnosis]:
+    """Return the findings, without the usual advice if the cluster is superseded or only half restored."""
+    if _is_given_up(facts):
+        return [diagnosis for diagnosis in diagnoses if diagnosis.rule == "alarms"]
+    restore_run = facts.half_restored
+    if restore_run is not None and not facts.now.statuses:
+        without_fix = [
+            msgspec.structs.replace(diagnosis, fix="") for diagnosis in diagnoses if diagnosis.about != restore_run
+        ]
+        return [_half_restored(facts, restore_run), *without_fix]
+    return diagnoses
 
 
 def _engine_rules() -> Mapping[str, Rule]:
@@ -103,10 +113,16 @@ def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
     if not facts.now.statuses:
         codes = {node.error.code for node in facts.now.nodes if node.error is not None}
         return ExitCode.AUTH if codes & {"unauthorized", "forbidden"} else ExitCode.UNREACHABLE
-    quorum = facts.now.quorum
-    if quorum.is_lost or facts.now.has_stalled_leader:
-        return ExitCode.NO_QUORUM
-    were_all_polled = not quorum.unknown
-    if were_all_polled and (not quorum.takes_writes or facts.now.leader is None):
+    if _takes_no_writes(facts):
         return ExitCode.NO_QUORUM
     return ExitCode.DEGRADED if report.worst in {Severity.WARN, Severity.BAD} else ExitCode.DONE
+
+
+def _takes_no_writes(facts: DoctorInput) -> bool:
+    """Return whether the poll shows that the cluster cannot take writes."""
+    quorum = facts.now.quorum
+    if quorum.is_lost or facts.now.has_stalled_leader:
+        return True
+    if quorum.unknown:  # a voter that was not polled may lead, or complete the quorum
+        return False
+    return not quorum.takes_writes or facts.now.leader is None

@@ -55,7 +55,8 @@ def _without_members(facts: DoctorInput) -> Diagnosis:
         return Diagnosis(Severity.BAD, evidence, "see the findings about the nodes")
     evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
     fix = Advice(to_begin(facts))
-    corrections = [node.error.hint.under(node.management) for node in observed.nodes if node.is_misplaced and node.error]
+    misplaced = [report for report in observed.nodes if report.is_misplaced]
+    corrections = [report.error.hint.under(report.management) for report in misplaced if report.error]
     if corrections:
         fix = Advice(*corrections, fix.under("then"))
     return Diagnosis(Severity.BAD, evidence, fix)
@@ -64,19 +65,25 @@ def _without_members(facts: DoctorInput) -> Diagnosis:
 def _without_leader(observed: Observation) -> Diagnosis:
     """Return the finding for a cluster that has no leader, with the voters that could become one."""
     leaderless = _leaderless(observed)
-    able = _winners(observed, without=[])
-    if not able:
+    possible_winners = _winners(observed, without=[])
+    if not possible_winners:
         fix = to_restore_quorum(observed) or Advice("no voter is allowed to start an election now", see("status"))
         return Diagnosis(Severity.BAD, f"{leaderless}, and no node could win an election", fix)
     # A voter that has moved can still ask for votes, but requests for its own vote go to its old address.
+    # So a candidate is sure to win only if it does not need the vote of any other voter that has moved.
     moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
-    # So a candidate is sure to win only if it does not need the vote of any voter that has moved.
-    sure = [node for node in able if node in _winners(observed, without={*moved} - {node})]
-    if sure:
-        evidence = f"{leaderless}; {node_list(sure)} could win an election"
-        return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure[0]))
-    whose = by_count(len(able), "its", "their")
-    evidence = f"{leaderless}; {node_list(able)} could win an election only if {whose} peers reach {node_list(moved)}"
+    sure_winners = [node for node in possible_winners if node in _winners(observed, without={*moved} - {node})]
+    if sure_winners:
+        evidence = f"{leaderless}; {node_list(sure_winners)} could win an election"
+        return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure_winners[0]))
+    return _needs_moved_voters(observed, possible_winners, moved)
+
+
+def _needs_moved_voters(observed: Observation, possible_winners: list[int], moved: list[int]) -> Diagnosis:
+    """Return the finding for a cluster in which every candidate needs the vote of a voter that has moved."""
+    whose = by_count(len(possible_winners), "its", "their")
+    condition = f"only if {whose} peers reach {node_list(moved)}"
+    evidence = f"{_leaderless(observed)}; {node_list(possible_winners)} could win an election {condition}"
     fix = Advice("restore the old value of [listen] raft on these nodes, and restart their processes")
     if status := observed.status(moved[0]):
         fix = Advice(fix, to_move(observed, status).under("if they moved permanently"))
@@ -111,8 +118,10 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
         evidence = f"{_up(observed)}, {quorum.needed} {by_count(quorum.needed, 'is', 'are')} needed: writes are impossible"
         yield Diagnosis(Severity.BAD, evidence, to_restore_quorum(observed))
     leader = observed.leader
-    silent_ms = leader.last_quorum_acked_ms_ago if leader is not None else None
-    if leader is not None and silent_ms is not None and silent_ms > QUORUM_SILENT_MS_MAX:
+    if leader is None:
+        return
+    silent_ms = leader.last_quorum_acked_ms_ago
+    if silent_ms is not None and silent_ms > QUORUM_SILENT_MS_MAX:
         evidence = f"is the leader, but its last contact with a quorum was {human_ms(silent_ms)} ago"
         check_links = "check the network links from this node to the raft addresses of the other nodes"
         yield Diagnosis(Severity.BAD, evidence, check_links, node=leader.node_id)
@@ -122,7 +131,9 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report a quorum that the next failure would end, unless the state of some voter is in doubt."""
     observed = facts.now
     quorum = observed.quorum
-    if not quorum.reached or quorum.tolerance or quorum.unknown or quorum.heard:
+    has_no_voter_to_spare = quorum.reached and quorum.tolerance == 0
+    is_any_voter_in_doubt = quorum.unknown > 0 or quorum.heard > 0
+    if not has_no_voter_to_spare or is_any_voter_in_doubt:
         return
     if observed.absences:
         evidence = f"{_up(observed)}, so the next failure stops writes"
@@ -161,13 +172,16 @@ def _bring_back(observed: Observation) -> str:
 
 def _odd_voters(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report an even number of voters. A cluster of two voters is reported by the rule `tolerance` instead."""
-    count = len(facts.now.membership.voters)
-    if count > 2 and count % 2 == 0 and len(facts.now.membership.configs) == 1:
-        evidence = f"{count} voters tolerate no more failures than {count - 1}, and every write waits for one more node"
-        learners = facts.now.membership.learners
-        last = next(node for node in reversed(facts.now.membership.voters) if not facts.now.leads(node))
-        fix = Command("member promote", learners[0]) if learners else Command("member demote", last)
-        yield Diagnosis(Severity.INFO, evidence, fix)
+    membership = facts.now.membership
+    count = len(membership.voters)
+    if count <= 2 or count % 2 == 1 or len(membership.configs) != 1:
+        return
+    evidence = f"{count} voters tolerate no more failures than {count - 1}, and every write waits for one more node"
+    last_follower = next(node for node in reversed(membership.voters) if not facts.now.leads(node))
+    fix = (
+        Command("member promote", membership.learners[0]) if membership.learners else Command("member demote", last_follower)
+    )
+    yield Diagnosis(Severity.INFO, evidence, fix)
 
 
 def _config_settled(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -231,11 +245,15 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
     if not facts.now.membership.nodes:
         return
     retired = [node.management for node in facts.now.nodes if is_retired(facts.now, node)]
-    if facts.context is None or facts.are_endpoints_typed:
-        if retired:
-            evidence = f"{listed(retired)} {_no_longer_members(retired)}"
-            yield Diagnosis(Severity.INFO, evidence, Advice("pass the addresses of the current members", see("nodes")))
-        return
+    if facts.context is not None and not facts.are_endpoints_typed:
+        yield from _outdated_context(facts, retired)
+    elif retired:
+        evidence = f"{listed(retired)} {_no_longer_members(retired)}"
+        yield Diagnosis(Severity.INFO, evidence, Advice("pass the addresses of the current members", see("nodes")))
+
+
+def _outdated_context(facts: DoctorInput, retired: Sequence[str]) -> Iterator[Diagnosis]:
+    """Report a context that lacks the address of a member, or that has the `retired` addresses of former members."""
     faults = []
     if lack := _lack_of_addresses(facts):
         faults.append(lack)
@@ -271,17 +289,28 @@ def _no_longer_members(urls: Sequence[str]) -> str:
 
 
 def _plaintext(facts: DoctorInput) -> Iterator[Diagnosis]:
-    places = {endpoint: host_and_port(endpoint) for endpoint in facts.endpoints if endpoint.lower().startswith("http://")}
-    remote = [endpoint for endpoint, place in places.items() if place is not None and not is_loopback(place[0])]
-    if remote:
-        evidence = f"traffic to {listed(remote)} is not encrypted, so tokens and data can be read and changed in transit"
-        severity = Severity.INFO
+    exposed = [endpoint for endpoint in dict.fromkeys(facts.endpoints) if _is_remote_plaintext(endpoint)]
+    if not exposed:
+        return
+    evidence = f"traffic to {listed(exposed)} is not encrypted, so tokens and data can be read and changed in transit"
+    any_node_has_tls = any(status.tls is not None for status in facts.now.statuses)
+    if any_node_has_tls:
+        refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
+        fix = Advice("use https", refresh, "add --cert and --key if you have a certificate")
+        yield Diagnosis(Severity.WARN, evidence, fix)
+    else:
         fix = Advice("use https: docs/security.md has the steps", "until then use a private network, such as a VPN")
-        if any(status.tls is not None for status in facts.now.statuses):
-            severity = Severity.WARN
-            refresh = Command("context refresh", cacert=facts.certificate_folder / "ca.crt")
-            fix = Advice("use https", refresh, "add --cert and --key if you have a certificate")
-        yield Diagnosis(severity, evidence, fix)
+        yield Diagnosis(Severity.INFO, evidence, fix)
+
+
+def _is_remote_plaintext(endpoint: str) -> bool:
+    if not endpoint.lower().startswith("http://"):
+        return False
+    address = host_and_port(endpoint)
+    if address is None:
+        return False
+    host, _port = address
+    return not is_loopback(host)
 
 
 def _token(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -293,14 +322,15 @@ def _token(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Compare each node's clock with this machine's. If all differ by the same amount, this machine's clock is wrong."""
     skews = {node: clock.skew_s for node, clock in facts.clocks.items()}
-    off = {node: skew for node, skew in skews.items() if abs(skew) > CLOCK_SKEW_S_MAX}
-    are_all_off = len(skews) > 1 and len(off) == len(skews)
-    if are_all_off and max(off.values()) - min(off.values()) <= CLOCK_SKEW_S_MAX:
-        way = "behind" if min(off.values()) > 0 else "ahead of"
-        evidence = f"the clock of this machine is at least {min(map(abs, off.values())):.0f} s {way} all nodes"
+    excessive = {node: skew for node, skew in skews.items() if abs(skew) > CLOCK_SKEW_S_MAX}
+    are_all_skewed = len(skews) > 1 and len(excessive) == len(skews)
+    if are_all_skewed and max(skews.values()) - min(skews.values()) <= CLOCK_SKEW_S_MAX:
+        way = "behind" if min(skews.values()) > 0 else "ahead of"  # a positive skew means that the node is ahead
+        smallest_s = min(abs(skew) for skew in skews.values())
+        evidence = f"the clock of this machine is at least {smallest_s:.0f} s {way} all nodes"
         yield Diagnosis(Severity.WARN, evidence, "synchronise the clock of this machine (NTP)")
         return
-    for node, skew in off.items():
+    for node, skew in excessive.items():
         way = "ahead of" if skew > 0 else "behind"
         evidence = f"its clock is at least {abs(skew):.0f} s {way} this machine"
         yield Diagnosis(Severity.WARN, evidence, "synchronise its clock (NTP)", node=node)
@@ -312,25 +342,37 @@ def _set_aside(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:
+    yield from _application_versions(facts)
+    yield from _engine_versions(facts)
+
+
+def _application_versions(facts: DoctorInput) -> Iterator[Diagnosis]:
     running = {status.node_id: status.application for status in facts.now.of_members if status.application}
     if len({*running.values()}) > 1:
         each = listed([f"node {node} runs {version}" for node, version in sorted(running.items())])
         hint = "deploy one version on all nodes, unless a deploy is in progress"
         yield Diagnosis(Severity.INFO, f"the nodes run different versions of the application: {each}", hint)
+
+
+def _engine_versions(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report nodes whose versions differ from each other, or else from the version of raftctl."""
     versions = sorted({status.version for status in facts.now.statuses if status.version})
     if len(versions) > 1:
-        restart = Command("rolling-restart", driver="command")
-        fix = Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
-        if are_services(facts):
-            fix = Advice("to finish the upgrade", Command("cluster apply", package=DIR))
-        elif facts.now.is_in_pods:
-            fix = Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")
-        yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(versions)}", fix)
+        yield Diagnosis(Severity.INFO, f"the nodes run different versions: {listed(versions)}", _to_finish_upgrade(facts))
     elif versions and facts.version and facts.version not in versions:
         evidence = f"raftctl has version {facts.version}, the nodes have {versions[0]}"
         harmless = "no action is needed during an upgrade, because consecutive versions are compatible"
         fix = Advice(harmless, f"otherwise use version {versions[0]} of raftctl")
         yield Diagnosis(Severity.INFO, evidence, fix)
+
+
+def _to_finish_upgrade(facts: DoctorInput) -> Advice:
+    if are_services(facts):
+        return Advice("to finish the upgrade", Command("cluster apply", package=DIR))
+    if facts.now.is_in_pods:
+        return Advice(f"wait for the rollout; if it has halted, see {pods.SETTINGS}")
+    restart = Command("rolling-restart", driver="command")
+    return Advice("install one version everywhere, then", restart, "--driver local and --driver manual also work")
 
 
 def _unfinished_runs(facts: DoctorInput) -> Iterator[Diagnosis]:
