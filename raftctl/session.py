@@ -43,10 +43,12 @@ from raftctl.text import expiry, node_list, printable
 
 if TYPE_CHECKING:
     from raftctl.client.etcd.etcd_client import EtcdClient
+    from raftctl.cluster.models import NodeStatus
 
 _ELECTIONS: Final = 10
 """The number of election timeouts that a cluster with a quorum gets to elect a leader. Votes may split more than once."""
 _WITHOUT_ACCESS: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.AUTH, ExitCode.CONFIG})
+"""The exit codes of errors that missing or wrong credentials may cause."""
 CREDENTIALS_HINT: Final = "pass a token with --token-file, or a certificate with --cert and --key"
 _UNKNOWN_CREDENTIAL: Final = Advice(
     CREDENTIALS_HINT,
@@ -88,7 +90,7 @@ class Session:
         """`Invocation.run_nested`, which is set when the command is called."""
         self.described_cluster = ""
         """The cluster's name according to its directory, if the context has another name or none."""
-        self._assumed: ContextEntry | None = None
+        self._assumed_context: ContextEntry | None = None
         self._first_seen: Observation | None = None
         self.members_before_run: Mapping[str, str] = {}
         """The members' addresses at the start of the interrupted run that this command continues."""
@@ -101,17 +103,17 @@ class Session:
     def override_flags(self, **flags: object) -> None:
         """Change options as if they had been typed. Endpoints must be changed before the first use of `client`."""
         self.flags = self.flags.but(**flags)
-        earlier = self.settings
+        means_same_cluster = self.settings.flags.context == self.flags.context and not self.flags.endpoint
         self.settings = Settings(self.flags)
-        if self._assumed is not None and earlier.flags.context == self.flags.context and not self.flags.endpoint:
-            self.assume_context(self._assumed)
+        if self._assumed_context is not None and means_same_cluster:
+            self.assume_context(self._assumed_context)
 
     def assume_context(self, context: ContextEntry | None) -> None:
         """Use a context that was derived from a cluster's directory. With None, use the ordinary settings again.
 
         Call this before the first use of `client`.
         """
-        self._assumed = context
+        self._assumed_context = context
         self.settings = Settings(self.flags) if context is None else self.settings.assuming(context)
 
     def _fall_back_to_directory(self) -> None:
@@ -129,10 +131,10 @@ class Session:
     def switch_context(self, name: str) -> None:
         """Use another context before the first use of `client`, and name it in all advice."""
         self.override_flags(context=name)
-        earlier = self.output
+        old_output = self.output
         self.output = Output(self.settings)
-        self.output.reports_change = earlier.reports_change
-        self.output.warnings = earlier.warnings
+        self.output.reports_change = old_output.reports_change
+        self.output.warnings = old_output.warnings
 
     @property
     def tls_files(self) -> Tls:
@@ -161,18 +163,26 @@ class Session:
         """The client of the cluster. In a dry run it sends GET requests only."""
         self._fall_back_to_directory()
         self._fall_back_to_plaintext()
+        self._resolve_bare_hosts()
+        identity = self._expected_identity()
+        return self._client(self.settings.endpoints, identity)
+
+    def _resolve_bare_hosts(self) -> None:
+        """Replace each endpoint that is a bare host with its URLs."""
         urls_by_bare_host = self.ports_of_bare_hosts()
         endpoints: list[str] = []
         for endpoint in self.settings.endpoints:
             endpoints += urls_by_bare_host.get(endpoint, [endpoint])
         self.settings.endpoints = tuple(endpoints)
-        context = None
+
+    def _expected_identity(self) -> ClusterIdentity:
+        """Return which cluster must answer. The context has a say only if the endpoints are its own."""
+        context_name = None
         cluster_id = None
         if self.settings.endpoints_are_of_context and self.settings.context is not None:
-            context = self.settings.context_name
+            context_name = self.settings.context_name
             cluster_id = self.settings.context.cluster_id
-        identity = ClusterIdentity(context, cluster_id, self.flags.confirm, self.output.note)
-        return self._client(self.settings.endpoints, identity)
+        return ClusterIdentity(context_name, cluster_id, self.flags.confirm, self.output.note)
 
     @property
     def engine(self) -> HttpClusterClient:
@@ -201,7 +211,7 @@ class Session:
         if not before or self.flags.dry_run:
             return
         is_of_context = bool(name) and self.settings.endpoints_are_of_context
-        if not is_of_context and not self.settings.cacert:
+        if not is_of_context and not self.settings.cacert:  # there is neither a context nor a directory to update
             return
         self.deadline.restart()
         try:
@@ -229,7 +239,9 @@ class Session:
         for folder in folders:
             if record_members(folder, before, after):
                 self.output.note(f"recorded the removal in {folder.tokens_file}")
-        removed = [int(node) for node in before if after and node not in after]
+        if not after:  # the poll names no members, which does not mean that all were removed
+            return
+        removed = [int(node) for node in before if node not in after]
         if removed and self.seen is not None and self.is_deployed_by_apply(self.seen):
             apply = in_folder(Command("cluster apply"), folders[0].path if folders else Path(FOLDER))
             self.output.note(Advice(f"to disable the service and the timers of {node_list(removed)}", apply))
@@ -238,14 +250,16 @@ class Session:
         """Return whether the nodes are the systemd services that `cluster apply` manages."""
         context = self.settings.context_or_none
         is_shipped = any(status.deployment == SHIPPED for status in observed.statuses)
-        return not observed.is_etcd and (is_shipped or (context is not None and context.driver == "ssh"))
+        uses_ssh_driver = context is not None and context.driver == "ssh"
+        return not observed.is_etcd and (is_shipped or uses_ssh_driver)
 
     def _fall_back_to_plaintext(self) -> None:
         settings = self.settings
         if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and speak_no_tls(settings.endpoints):
-            without = ", and no token is sent" if settings.token is not None else ""
+            about_token = ", and no token is sent" if settings.token is not None else ""
             self.output.warn(
-                f"the nodes do not use TLS, so raftctl uses http{without}", "remove cacert, cert and key, or switch TLS on"
+                f"the nodes do not use TLS, so raftctl uses http{about_token}",
+                "remove cacert, cert and key, or switch TLS on",
             )
             settings.use_plaintext()
 
@@ -268,12 +282,7 @@ class Session:
         leader = observed.leader
         if name is None or entry is None or leader is None or not self.settings.endpoints_are_of_context:
             return
-        statuses = {host_and_port(node.management): node.status for node in observed.nodes}
-        reached = {}
-        for url in self.settings.endpoints:
-            status = statuses.get(host_and_port(url))
-            if status is not None and status.cluster_id == leader.cluster_id:
-                reached[url] = status
+        reached = _statuses_of_cluster(observed, self.settings.endpoints, leader.cluster_id)
         if not reached:
             return
         if not entry.cluster_id:
@@ -302,6 +311,10 @@ class Session:
     def _client(self, endpoints: Sequence[str], identity: ClusterIdentity, tls: Tls | None = None) -> ClusterClient:
         if self.settings.engine is Engine.ETCD:
             return self._client_of_etcd(endpoints, tls)
+        return self._client_of_engine(endpoints, identity, tls)
+
+    def _client_of_engine(self, endpoints: Sequence[str], identity: ClusterIdentity, tls: Tls | None) -> HttpClusterClient:
+        """Return a client of raft_engine. `tls` is as for `client_of`."""
         load_httpx()
         settings = self.settings
         self.changes.reason = self.flags.reason or self.changes.reason
@@ -385,10 +398,13 @@ class Session:
 
     def unless_cut_short(self, observed: Observation, last: Observation | None) -> Observation:
         """Return the new poll, or the previous poll if the deadline cut the new one short."""
-        if last is None or len(observed.statuses) > len(last.statuses):
+        if last is None:
             return observed
-        has_fewer_answers = len(observed.statuses) < len(last.statuses)
-        if self.deadline.is_over and has_fewer_answers:
+        answers = len(observed.statuses)
+        answers_before = len(last.statuses)
+        if answers > answers_before:
+            return observed
+        if self.deadline.is_over and answers < answers_before:
             return last
         if any(node.is_unknown for node in observed.nodes):  # some node was not polled in time
             return last
@@ -407,8 +423,10 @@ class Session:
         """
         observed = self.observe(full_timeout_for=full_timeout_for)
         election_ms = max((status.election_timeout_max_ms or 0.0 for status in observed.statuses), default=0.0)
-        elections = Deadline(max(_ELECTIONS * election_ms / 1000, TRANSIENT_S))
-        while observed.leader is None and observed.quorum.reached and not elections.is_over and self.deadline.again():
+        time_to_elect = Deadline(max(_ELECTIONS * election_ms / 1000, TRANSIENT_S))
+        while observed.leader is None and observed.quorum.reached:
+            if time_to_elect.is_over or not self.deadline.again():
+                break
             polled = self.client.observe(full_timeout_for=full_timeout_for)
             was_cut_short = not polled.statuses or (polled.leader is None and polled.quorum.unknown)
             if was_cut_short:
@@ -428,6 +446,9 @@ class Session:
         """
         if self.settings.engine is not Engine.ETCD:
             return parse_node(typed, self.observe)
+        return self._etcd_node_id(typed)
+
+    def _etcd_node_id(self, typed: str) -> int:
         try:
             self.observe()
         except CtlError:
@@ -501,6 +522,17 @@ class Session:
     def close(self) -> None:
         if "client" in self.__dict__:
             self.client.close()
+
+
+def _statuses_of_cluster(observed: Observation, endpoints: Sequence[str], cluster_id: str) -> dict[str, NodeStatus]:
+    """Return the status of the node at each of the endpoints that lead to this cluster."""
+    by_address = {host_and_port(node.management): node.status for node in observed.nodes}
+    by_endpoint = {}
+    for url in endpoints:
+        status = by_address.get(host_and_port(url))
+        if status is not None and status.cluster_id == cluster_id:
+            by_endpoint[url] = status
+    return by_endpoint
 
 
 def _of_engine(client: ClusterClient) -> HttpClusterClient:

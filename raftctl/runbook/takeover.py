@@ -50,6 +50,7 @@ from raftctl.text import printable
 _OF_A_CHANGED_MEMBER: Final = frozenset({"node_not_found", "refused"})
 """The errors that planning raises for a member that a run has removed, or has added but not started."""
 _TAKEN_OVER_MAX: Final = 10
+"""A run records at most this many ids of the runs that it replaces."""
 _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healthy", "snapshot-or-log"})
 """Rules that cannot hold without a quorum. They are dropped if only the earlier run's nodes are missing."""
 
@@ -82,26 +83,22 @@ class Planned(NamedTuple):
     took_over: list[str]
 
 
-def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Sequence[RunFile] = ()) -> Planned:
+def plan_run(session: Session, runbook: Runbook, observed: Observation, dead: Sequence[RunFile] = ()) -> Planned:
     """Plan a new run, which starts from the first step or continues an unfinished run with the same goal.
 
-    `own` has the journals of this machine's unfinished runs with that goal whose process is gone. A lock that
+    `dead` has the journals of this machine's unfinished runs with that goal whose process is gone. A lock that
     one of them holds does not block the new run.
     """
     held = visible_lock(session, observed)
     if held is None:
-        return Planned(observed, _fresh_plan(session, runbook, observed, None), None, _taken_over(own, None))
+        return Planned(observed, _fresh_plan(session, runbook, observed, None), None, _taken_over(dead, None))
 
-    dead_run = next((file for file in own if file.run_id == held.holder.run), None)
-    may_be_alive = dead_run is None
-    blocker = None
-    if may_be_alive and observed.quorum.reached:
-        blocker = held.blocking(observed.cluster_id)
-    # The new run may replace the run in the lock. Only if it can also keep that run's progress is there an `earlier`.
+    dead_run = next((file for file in dead if file.run_id == held.holder.run), None)
+    blocker = _blocker(observed, held, dead_run)
     replaced = _replaced_run(runbook, observed, held, dead_run)
-    took_over = _taken_over(own, replaced)
+    took_over = _taken_over(dead, replaced)
     earlier = _to_continue(session, runbook, observed, replaced)
-    if earlier is None:
+    if earlier is None:  # there is no progress to keep
         return Planned(observed, _fresh_plan(session, runbook, observed, blocker), None, took_over)
 
     # An earlier run could be continued. But a start from the first step is preferred if its rules hold.
@@ -112,9 +109,19 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, own: Seq
         return Planned(observed, fresh, None, took_over)
 
     lock_rule = no_lock(observed, 0, blocker)
-    if may_be_alive and not observed.quorum.reached:
+    if dead_run is None and not observed.quorum.reached:
         lock_rule = _perhaps_in_progress(lock_rule, held)
-    return Planned(observed, _finishing(session, runbook, observed, earlier, fresh, lock_rule), earlier, took_over)
+    plan = _finishing_plan(session, runbook, observed, earlier, fresh, lock_rule)
+    return Planned(observed, plan, earlier, took_over)
+
+
+def _blocker(observed: Observation, held: HeldLock, dead_run: RunFile | None) -> LockHolder | None:
+    """Return the lock's holder if it is known to block a new run. `dead_run` is as for `_replaced_run`."""
+    if dead_run is not None:
+        return None
+    if not observed.quorum.reached:  # no run can renew its lock, so the expiry time says nothing
+        return None
+    return held.blocking(observed.cluster_id)
 
 
 def _replaced_run(runbook: Runbook, observed: Observation, held: HeldLock, dead_run: RunFile | None) -> Takeover | None:
@@ -134,9 +141,9 @@ def _replaced_run(runbook: Runbook, observed: Observation, held: HeldLock, dead_
     return Takeover(held, shared(stage.progress))
 
 
-def _taken_over(own: Sequence[RunFile], replaced: Takeover | None) -> list[str]:
+def _taken_over(dead: Sequence[RunFile], replaced: Takeover | None) -> list[str]:
     """Return the ids of the runs that the new run replaces, and of the runs that those had replaced."""
-    runs = [(file.run_id, file.progress) for file in own]
+    runs = [(file.run_id, file.progress) for file in dead]
     if replaced is not None:
         runs.append((replaced.lock.holder.run, replaced.progress))
     ids = []
@@ -175,7 +182,7 @@ def _perhaps_in_progress(lock_rule: Finding, held: HeldLock) -> Finding:
     return unknown(lock_rule.rule, why, lock_rule.threshold, hint=hint, overridable=True)
 
 
-def _finishing(
+def _finishing_plan(
     session: Session, runbook: Runbook, observed: Observation, earlier: Takeover, fresh: Plan | None, lock_rule: Finding
 ) -> Plan:
     """Return the plan of the steps that the earlier run has left.
@@ -186,26 +193,30 @@ def _finishing(
     holder = earlier.lock.holder
     progress = earlier.progress
     stage = earlier.stage
-    broken = {lock_rule.rule, *runbook.broken_rules(observed, progress)}
-    if not observed.quorum.reached and _lacks_only_nodes_of(stage, observed):
-        broken |= _NEED_A_QUORUM
-    run = Run(session, runbook, progress)
-    left = steps_left(run, undo=progress.undoing)
-    kept = []
-    if fresh is not None:
-        kept = [item for item in fresh.findings if item.rule not in broken]
-    findings = [*kept, *_same_driver(runbook, observed, stage, left), lock_rule]
+    broken = {lock_rule.rule, *_rules_broken_by(earlier, runbook, observed)}
+    kept = [] if fresh is None else [item for item in fresh.findings if item.rule not in broken]
+    remaining = steps_left(Run(session, runbook, progress), undo=progress.undoing)
+    findings = [*kept, *_same_driver(runbook, observed, stage, remaining), lock_rule]
     rules = {item.rule for item in findings}
+    overrides = [rule for rule in session.flags.override if rule in rules]
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
     return Plan(
         cluster=observed.cluster,
         what=printable(f"finish {what} on cluster {observed.cluster}"),
-        findings=with_overrides(findings, [rule for rule in session.flags.override if rule in rules]),
-        steps=sentences(left, undo=progress.undoing),
+        findings=with_overrides(findings, overrides),
+        steps=sentences(remaining, undo=progress.undoing),
         notes=[printable(f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
         node=runbook.node,
     )
+
+
+def _rules_broken_by(earlier: Takeover, runbook: Runbook, observed: Observation) -> set[str]:
+    """Return the rules that cannot hold because of the earlier run's own steps."""
+    broken = set(runbook.broken_rules(observed, earlier.progress))
+    if not observed.quorum.reached and _lacks_only_nodes_of(earlier.stage, observed):
+        broken |= _NEED_A_QUORUM
+    return broken
 
 
 def _lacks_only_nodes_of(stage: Stage, observed: Observation) -> bool:
@@ -213,13 +224,13 @@ def _lacks_only_nodes_of(stage: Stage, observed: Observation) -> bool:
     return observed.absences.keys() <= set(stage.nodes)
 
 
-def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Sequence[Step]) -> list[Finding]:
+def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, remaining: Sequence[Step]) -> list[Finding]:
     """Return a finding if a remaining step has a different driver than in the earlier run.
 
     The finding is a refusal if the new driver cannot continue from the node's state. Otherwise it is a
     warning.
     """
-    changed = _first_steps_with_another_driver(runbook, stage, left)
+    changed = _first_steps_with_another_driver(runbook, stage, remaining)
     findings = [_driver_finding(runbook, observed, stage, node, step) for node, step in changed.items()]
     if not findings:
         return []
@@ -229,10 +240,10 @@ def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, left: Se
     return [msgspec.structs.replace(findings[0], verdict=Verdict.WARN)]
 
 
-def _first_steps_with_another_driver(runbook: Runbook, stage: Stage, left: Sequence[Step]) -> dict[int, Step]:
+def _first_steps_with_another_driver(runbook: Runbook, stage: Stage, remaining: Sequence[Step]) -> dict[int, Step]:
     """Return, for each node, the first remaining step whose driver differs from the one in the earlier run."""
     by_node: dict[int, Step] = {}
-    for step in left:
+    for step in remaining:
         if step.driver and step.name in stage.drivers and stage.drivers[step.name] != step.driver:
             by_node.setdefault(runbook.node or step.nodes[0], step)
     return by_node

@@ -45,7 +45,7 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
     columns = _status_columns(observed, wide=wide)
     rows = [_status_row(observed, node, wide=wide) for node in observed.nodes]
 
-    def add(column: Column, cells: Iterable[Cell | str]) -> None:
+    def add_column(column: Column, cells: Iterable[Cell | str]) -> None:
         columns.append(column)
         for row, cell in zip(rows, cells, strict=True):
             row.append(cell)
@@ -53,14 +53,15 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
     hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
     is_local = len(set(hosts)) <= 1 and all(map(is_loopback, hosts))
     if not (wide or observed.is_etcd or is_local):
-        add(Column("HOST", spare=2), hosts)
+        add_column(Column("HOST", spare=2), hosts)
 
     versions = [printable(node.status.application) if node.status else "" for node in observed.nodes]
     if any(versions):
         versions_differ = len(set(versions) - {""}) > 1
-        add(Column("APPLICATION", spare=0 if versions_differ else 8), [version or "-" for version in versions])
+        spare = 0 if versions_differ else 8
+        add_column(Column("APPLICATION", spare=spare), [version or "-" for version in versions])
 
-    add(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
+    add_column(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
 
     if wide and not observed.is_etcd:  # these columns come last, because scripts count the others
         columns.extend(Column(title, right=True) for title in ("SYNC", "RTT", "DATA", "LOG", "FREE"))
@@ -91,10 +92,14 @@ def _replication_to(observed: Observation, node: NodeReport) -> Replication | No
 
 def _durations(observed: Observation, node: NodeReport) -> list[str]:
     """Return how long a node's syncs take, and a round trip from the leader to that node."""
-    target = _replication_to(observed, node)
+    replication = _replication_to(observed, node)
     sync_ms = None if node.status is None else node.status.sync_ms
-    round_trip_ms = None if target is None else target.round_trip_ms
-    return ["<1 ms" if millis is not None and millis < 1 else human_ms(millis) for millis in (sync_ms, round_trip_ms)]
+    round_trip_ms = None if replication is None else replication.round_trip_ms
+    return [_short_duration(sync_ms), _short_duration(round_trip_ms)]
+
+
+def _short_duration(millis: float | None) -> str:
+    return "<1 ms" if millis is not None and millis < 1 else human_ms(millis)
 
 
 def _sizes(status: NodeStatus | None) -> list[str]:
@@ -114,8 +119,8 @@ def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[
     row += _positions(status) if status is not None else ["-"] * 6  # TERM, and the five positions before LAG
     row.append(_lag(observed, node))
     if wide:
-        target = _replication_to(observed, node)
-        heard = human_ms(target.last_ack_ms_ago) if target is not None else "-"
+        replication = _replication_to(observed, node)
+        heard = human_ms(replication.last_ack_ms_ago) if replication is not None else "-"
         row += [heard, node.management, status.version if status is not None else "-"]
     return row
 
@@ -145,10 +150,10 @@ def _lag(observed: Observation, node: NodeReport) -> str:
     snapshot.
     """
     lag = observed.lag(node.node_id) if node.node_id is not None else None
-    target = _replication_to(observed, node)
-    if target is None or target.is_measured:
+    replication = _replication_to(observed, node)
+    if replication is None or replication.is_measured:
         return "-" if lag is None else str(lag)
-    return "all" if target.state == Flow.SNAPSHOT else "-"
+    return "all" if replication.state == Flow.SNAPSHOT else "-"
 
 
 def _state(observed: Observation, node: NodeReport) -> Cell:
@@ -161,40 +166,52 @@ def _state(observed: Observation, node: NodeReport) -> Cell:
 def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
     """Return the problem or the present activity of a node."""
     status = node.status
-    target = _replication_to(observed, node)
-    permission = _permission(observed, target)
+    replication = _replication_to(observed, node)
+    permission = _permission(observed, replication)
     if status is None:
         why = f"{node.management} {node.why_no_status}" if node.is_misplaced else node.why_no_status
         return ", ".join(filter(None, [permission, why])), Tone.BAD
     if status.fatal is not None:
         return f"failed: {status.fatal}", Tone.BAD
-    notes = [observed.stall(status.node_id)] if observed.absence(status.node_id) is Absence.STALLED else []
+
+    notes = _notes_on_progress(observed, status, replication)
+    if permission:
+        notes.append(permission)
+    if switched_off := status.runtime_config.switched_off:
+        notes.append("drained" if switched_off == ["elect"] else f"switched off: {', '.join(switched_off)}")
+    return ", ".join(notes), Tone.WARN
+
+
+def _notes_on_progress(observed: Observation, status: NodeStatus, replication: Replication | None) -> list[str]:
+    """Return what keeps a node from simply following the leader."""
+    notes = []
+    if observed.absence(status.node_id) is Absence.STALLED:
+        notes.append(observed.stall(status.node_id))
     if not status.is_started:
         notes.append(f"{status.bootstrap_state}: not in a cluster yet")
     if status.recovering is not None:
         notes.append(f"recovering up to {status.recovering.until}")
     if status.stopped:
         notes.append("its engine is stopped")
-    elif target is not None and target.state != Flow.REPLICATE:
-        notes.append(_sending(target.state, target.snapshot_sent_bytes, target.snapshot_size_bytes))
-    if permission:
-        notes.append(permission)
-    if off := status.runtime_config.switched_off:
-        notes.append("drained" if off == ["elect"] else f"switched off: {', '.join(off)}")
-    return ", ".join(notes), Tone.WARN
+    elif replication is not None and replication.state != Flow.REPLICATE:
+        notes.append(_sending(replication))
+    return notes
 
 
-def _permission(observed: Observation, target: Replication | None) -> str:
+def _permission(observed: Observation, replication: Replication | None) -> str:
     """Describe a node's permission to rejoin with less data: when it expires, and the leader and term that granted it."""
     leader = observed.leader
-    if target is None or leader is None or not target.revert_armed:
+    if replication is None or leader is None or not replication.revert_armed:
         return ""
-    left = f" for {human_ms(target.revert_armed_ms_left)}" if target.revert_armed_ms_left is not None else ""
-    return f"may rejoin once with less data{left} (allowed by node {leader.node_id} in term {leader.term})"
+    left_ms = replication.revert_armed_ms_left
+    for_how_long = "" if left_ms is None else f" for {human_ms(left_ms)}"
+    return f"may rejoin once with less data{for_how_long} (allowed by node {leader.node_id} in term {leader.term})"
 
 
-def _sending(state: str, sent: int, size: int) -> str:
-    return f"{sent * 100 // size} % of a snapshot sent" if state == Flow.SNAPSHOT and size else replication_state(state)
+def _sending(replication: Replication) -> str:
+    if replication.state == Flow.SNAPSHOT and replication.snapshot_size_bytes:
+        return f"{replication.snapshot_sent_bytes * 100 // replication.snapshot_size_bytes} % of a snapshot sent"
+    return replication_state(replication.state)
 
 
 def _index(log_id: LogId | None) -> str:
@@ -203,19 +220,21 @@ def _index(log_id: LogId | None) -> str:
 
 def nodes_table(observed: Observation, *, wide: bool) -> Table:
     """One row per node: id, role and addresses."""
-    titles = ["NODE", "ROLE", "STATE", "MANAGEMENT", "RAFT", "VERSION"] + (["INCARNATION", "CLUSTER ID"] if wide else [])
-    spare = {} if wide else {"RAFT": 2, "VERSION": 1}
-    first, *others = [Column(title, right=title == "NODE", spare=spare.get(title, 0)) for title in titles]
-    rows = [_node_row(observed, node, wide=wide) for node in observed.nodes]
-    return Table([first, *_name_column(observed), *others], rows)
+    columns = [Column("NODE", right=True), *_name_column(observed), Column("ROLE"), Column("STATE"), Column("MANAGEMENT")]
+    if wide:
+        columns += [Column("RAFT"), Column("VERSION"), Column("INCARNATION"), Column("CLUSTER ID")]
+    else:
+        columns += [Column("RAFT", spare=2), Column("VERSION", spare=1)]
+    return Table(columns, [_node_row(observed, node, wide=wide) for node in observed.nodes])
 
 
 def _node_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
     status = node.status
     row: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
-    stale = observed.stale_url(node.node_id or 0)
-    row += [node.management + (f" (stored: {printable(stale)})" if stale else ""), node.raft or "-"]
-    row.append(status.version if status is not None else "-")
+    management = node.management
+    if stale_url := observed.stale_url(node.node_id or 0):
+        management += f" (stored: {printable(stale_url)})"
+    row += [management, node.raft or "-", status.version if status is not None else "-"]
     if wide:
         row += [status.incarnation, status.cluster_id] if status is not None else ["-", "-"]
     return row
@@ -238,19 +257,19 @@ def condition(observed: Observation) -> str:
     quorum = observed.quorum
     leader = observed.leader
     if leader is None:
-        who = observed.doubt_of_lost_leader or f"no leader (latest term {observed.term})"
+        leadership = observed.doubt_of_lost_leader or f"no leader (latest term {observed.term})"
     else:
-        who = f"node {leader.node_id} leads term {leader.term}"
+        leadership = f"node {leader.node_id} leads term {leader.term}"
     if not quorum.voters:
-        return f"{who}, {'not initialised' if observed.is_uninitialised else 'members unknown'}"
+        return f"{leadership}, {'not initialised' if observed.is_uninitialised else 'members unknown'}"
     up = f"{quorum.reachable} of {quorum.voters} voters up"
     if observed.has_stalled_leader:
-        return f"{who}, but ANSWERS NO WRITE; {up}"
+        return f"{leadership}, but ANSWERS NO WRITE; {up}"
     if doubt := observed.doubt_of_lost_quorum:
         return f"{up}, {quorum.needed} needed; {doubt}"
     if quorum.reached and observed.has_alarm("nospace", "corrupt", LEFTOVER_ALARM):
-        return f"{who}, but AN ALARM STOPS WRITES; {up}"
-    return f"{who}; {up}, {_tolerance(quorum)}"
+        return f"{leadership}, but AN ALARM STOPS WRITES; {up}"
+    return f"{leadership}; {up}, {_tolerance(quorum)}"
 
 
 def _tolerance(quorum: Quorum) -> str:
@@ -264,17 +283,22 @@ def _tolerance(quorum: Quorum) -> str:
     return tolerates(quorum.tolerance) + (f" ({not_asked})" if quorum.unknown else "")
 
 
-def run_lines(run: RunSummary | None, observed: Observation, own: str | None = None) -> list[Advice]:
-    """Return the lines about a run that is in progress or was interrupted. `own` is a run that was
-    started on this machine and whose process has exited.
+def run_lines(run: RunSummary | None, observed: Observation, dead_run: str | None = None) -> list[Advice]:
+    """Return the lines about a run that is in progress or was interrupted.
+
+    Args:
+        run: The run that the cluster knows of.
+        dead_run: The id of an unfinished run that was started on this machine, and whose process has exited.
     """
-    resume = Command("runs resume", own)
+    resume = Command("runs resume", dead_run)
     if run is None:
-        return [Advice("a run that was started on this machine is unfinished; to finish it", resume)] if own else []
+        return [Advice("a run that was started on this machine is unfinished; to finish it", resume)] if dead_run else []
     line = Advice(printable(run_line(run, observed)))
-    if run.id == own:
+    if run.id == dead_run:
         return [Advice(line, "the process that ran it has exited; to finish it", resume)]
-    return [line if run.running else Advice(line, "to finish it", command_of(run.command))]
+    if run.running:
+        return [line]
+    return [Advice(line, "to finish it", command_of(run.command))]
 
 
 def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Part]:
@@ -333,9 +357,11 @@ def _with_advice(node: NodeReport) -> Mapping[str, object] | None:
     raw: Any = node.raw
     if node.status is None or not node.status.alarms or raw is None:
         return node.raw
-    # `hint_commands` takes the place of `hint_steps`, whose commands lack the options of the cluster
-    sent = [{name: value for name, value in one.items() if name != "hint_steps"} for one in raw["alarms"]]
-    alarms = [one | {"hint": alarm.advice} for one, alarm in zip(sent, node.status.alarms, strict=True)]
+    alarms = []
+    for raw_alarm, alarm in zip(raw["alarms"], node.status.alarms, strict=True):
+        # The commands in `hint_steps` lack the options of the cluster. The output has `hint_commands` in their place.
+        fields = {name: value for name, value in raw_alarm.items() if name != "hint_steps"}
+        alarms.append(fields | {"hint": alarm.advice})
     return {**raw, "alarms": alarms}
 
 

@@ -26,10 +26,11 @@ from raftctl.views.cluster import STATE_TONES, condition_tone
 from raftctl.views.samples import NodeSample, Sample, Sampler, sparkline
 
 _ENTER: Final = "\x1b[?1049h\x1b[?25l"
+"""Switches to the alternate screen, and hides the cursor. `_LEAVE` undoes both."""
 _LEAVE: Final = "\x1b[?25h\x1b[?1049l"
-_HOME: Final = "\x1b[H"
-_REST_OF_LINE: Final = "\x1b[K"
-_BELOW: Final = "\x1b[J"
+_CURSOR_HOME: Final = "\x1b[H"
+_ERASE_REST_OF_LINE: Final = "\x1b[K"
+_ERASE_BELOW: Final = "\x1b[J"
 _TITLES: Final = ("NODE", "ROLE", "STATE", "TERM", "APPLIED", "/S", "LAG", "CONTACT")
 _NARROW: Final = 72
 """A terminal that is narrower than this shows only numbers."""
@@ -58,22 +59,30 @@ def lines(
     """Return at most `height` lines of at most `width` characters. `runs` has the lines that `status` prints
     about runbooks.
     """
+    shown: list[Line] = [(_title(sample, width), condition_tone(sample.condition)), (_quorum(sample), Tone.PLAIN)]
+    for about_run in runs:
+        shown += [(part, Tone.WARN) for part in folded(about_run, width, "  ").split("\n")]
+    shown += [(_commit(sample, sampler, width, unicode=unicode), Tone.PLAIN), ("", Tone.PLAIN)]
+    shown += _table(sample, sampler, width, unicode=unicode)
+    shown += _event_lines(happened, height - len(shown))
+    return [(printable(text)[:width], tone) for text, tone in shown[:height]]
+
+
+def _title(sample: Sample, width: int) -> str:
+    """Return the first line, with the key that quits at its right edge if there is room."""
     title = f"{sample.cluster or 'no node answers'}: {_leader(sample)}  [{sample.condition}]"
     if len(title) + len(_QUIT) + 2 <= width:
         title += _QUIT.rjust(width - len(title))
-    shown: list[Line] = [
-        (title, condition_tone(sample.condition)),
-        (_quorum(sample), Tone.PLAIN),
-        *((part, Tone.WARN) for text in runs for part in folded(text, width, "  ").split("\n")),
-        (_commit(sample, sampler, width, unicode=unicode), Tone.PLAIN),
-        ("", Tone.PLAIN),
-        *_table(sample, sampler, width, unicode=unicode),
-    ]
-    room = height - len(shown) - 2
-    if happened and room > 0:
-        shown += [("", Tone.PLAIN), ("Events:", Tone.STRONG)]
-        shown += [(f"  {text}", Tone.PLAIN) for text in list(happened)[-room:]]
-    return [(printable(text)[:width], tone) for text, tone in shown[:height]]
+    return title
+
+
+def _event_lines(events: Sequence[str], height: int) -> list[Line]:
+    """Return a heading and the latest events, in at most `height` lines. Return nothing if no event fits."""
+    heading: list[Line] = [("", Tone.PLAIN), ("Events:", Tone.STRONG)]
+    room = height - len(heading)
+    if not events or room <= 0:
+        return []
+    return heading + [(f"  {text}", Tone.PLAIN) for text in list(events)[-room:]]
 
 
 def _leader(sample: Sample) -> str:
@@ -97,25 +106,38 @@ def _commit(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> s
 def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> list[Line]:
     columns = [Column(title, right=title not in {"ROLE", "STATE"}) for title in _TITLES]
     head, *rows = plain(Table(columns, [_cells(node) for node in sample.nodes])).split("\n")
-    room = width - len(head) - 2
-    history_width = min(30, room // 2) if width >= _NARROW and room > 20 else 0
+    spare_width = width - len(head) - 2
+    history_width = _history_width(width, spare_width)
     if history_width:
         head += "  " + "LAG OVER TIME".ljust(history_width)
-    if room > 8:
+    if spare_width > 8:
         head += "  NOTE"
+
     table_lines: list[Line] = [(head, Tone.STRONG)]
     for node, row in zip(sample.nodes, rows, strict=True):
-        text = row
+        history = ""
         if history_width:
             lags = list(sampler.lags.get(node.node or 0, ()))
-            text += "  " + sparkline(lags, history_width, full=_FULL_LAG, unicode=unicode).ljust(history_width)
+            history = "  " + sparkline(lags, history_width, full=_FULL_LAG, unicode=unicode).ljust(history_width)
         tone = STATE_TONES.get(node.state, Tone.PLAIN)
-        if len(f"{text}  {node.note}") <= width:
-            table_lines.append((f"{text}  {node.note}".rstrip(), tone))
-        else:
-            note = folded(_NOTE_INDENT + printable(node.note), width, _NOTE_INDENT)
-            table_lines += [(line, tone) for line in (text, *note.split("\n"))]
+        table_lines += [(text, tone) for text in _with_note(row + history, node.note, width)]
     return table_lines
+
+
+def _history_width(width: int, spare_width: int) -> int:
+    """Return the width of the column LAG OVER TIME, or 0 to leave it out. It takes at most half of the spare width."""
+    if width < _NARROW or spare_width <= 20:
+        return 0
+    return min(30, spare_width // 2)
+
+
+def _with_note(row: str, note: str, width: int) -> list[str]:
+    """Return a row with its note on the same line if that fits, or else on the lines below."""
+    one_line = f"{row}  {note}"
+    if len(one_line) <= width:
+        return [one_line.rstrip()]
+    below = folded(_NOTE_INDENT + printable(note), width, _NOTE_INDENT)
+    return [row, *below.split("\n")]
 
 
 def _cells(node: NodeSample) -> tuple[str, ...]:
@@ -169,10 +191,7 @@ class Screen:
     def wait(self, seconds: float) -> bool:
         """Wait for the next sample; return whether `q` was typed."""
         ends_at = time.monotonic() + seconds
-        while (
-            self._terminal_settings is not None
-            and select.select([sys.stdin], [], [], max(0.0, ends_at - time.monotonic()))[0]
-        ):
+        while self._terminal_settings is not None and _wait_for_input(ends_at):
             typed = os.read(sys.stdin.fileno(), 64)
             if b"q" in typed.lower():
                 return True
@@ -183,6 +202,12 @@ class Screen:
 
     def draw(self, shown: Sequence[Line]) -> None:
         """Replace the lines on the screen."""
-        painted = [paint(text, tone, color=self._color) + _REST_OF_LINE for text, tone in shown]
-        sys.stdout.write(_HOME + "\r\n".join(painted) + _BELOW)
+        painted = [paint(text, tone, color=self._color) + _ERASE_REST_OF_LINE for text, tone in shown]
+        sys.stdout.write(_CURSOR_HOME + "\r\n".join(painted) + _ERASE_BELOW)
         sys.stdout.flush()
+
+
+def _wait_for_input(ends_at: float) -> bool:
+    """Return whether standard input becomes readable before this time of the monotonic clock."""
+    readable, _, _ = select.select([sys.stdin], [], [], max(0.0, ends_at - time.monotonic()))
+    return bool(readable)

@@ -31,15 +31,17 @@ _POLL_EVERY_S: Final = 0.2
 
 def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None) -> list[Finding]:
     """Return the rules that must hold before this node is taken away, such as a quorum without the node."""
-    return [
+    rules = [
         target_member(observed, node),
         one_leader(observed),
         config_settled(observed, node),
         others_healthy(observed, node),
         no_other_recovering(observed, node),
-        *([quorum_without_target(observed, node)] if node in observed.membership.voters else []),
-        no_lock(observed, node, lock_holder),
     ]
+    if node in observed.membership.voters:
+        rules.append(quorum_without_target(observed, node))
+    rules.append(no_lock(observed, node, lock_holder))
+    return rules
 
 
 def preflight(rules: Rules, do: Callable[[Run], str] = lambda _run: "all checks passed") -> Step:
@@ -56,15 +58,16 @@ def target_member(observed: Observation, node: int) -> Finding:
     report = observed.report(node)
     if report is not None and report.is_misplaced and report.error is not None:
         return finding("target-member", False, f"node {node} {report.silence}", "the node runs", hint=report.error.hint)
-    if status is None or node in observed.down:
-        measured = (
-            "it does not answer"
-            if status is None
-            else "its engine does not run, or its data directory is not the expected one"
-        )
-        hint = Advice(f"start node {node} first, or restart it if it hangs", "to see its problems", Command("doctor"))
-        return finding("target-member", False, f"node {node}: {measured}", "the node runs", hint=hint)
+    if status is None:
+        return _does_not_run(node, "it does not answer")
+    if node in observed.down:
+        return _does_not_run(node, "its engine does not run, or its data directory is not the expected one")
     return finding("target-member", True, f"a {observed.role(node)}, {status.state}", f"node {node} is a member and runs")
+
+
+def _does_not_run(node: int, why: str) -> Finding:
+    hint = Advice(f"start node {node} first, or restart it if it hangs", "to see its problems", Command("doctor"))
+    return finding("target-member", False, f"node {node}: {why}", "the node runs", hint=hint)
 
 
 def why_gone(node: int, observed: Observation, *, incarnation: str = "") -> str:
@@ -99,10 +102,10 @@ def not_healthy(observed: Observation, *, but: int | None = None) -> list[str]:
 
 
 def all_healthy(observed: Observation, *, overridable: bool = False) -> Finding:
-    lacking = not_healthy(observed)
+    problems = not_healthy(observed)
     wanted = "every member is up and has caught up"
     hint = "" if overridable else see("doctor")  # without a hint, a refusal names the override
-    return finding("all-healthy", not lacking, "; ".join(lacking) or wanted, wanted, hint=hint, overridable=overridable)
+    return finding("all-healthy", not problems, "; ".join(problems) or wanted, wanted, hint=hint, overridable=overridable)
 
 
 def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
@@ -114,9 +117,9 @@ def wait_until_healthy(run: Run, timeout_s: float) -> Observation:
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     while True:
         observed = run.client.observe(full_timeout_for=ALL_NODES)
-        lacking = not_healthy(observed)
-        if not lacking:
+        problems = not_healthy(observed)
+        if not problems:
             return observed
         if not again():
-            message = f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(lacking)}"
+            message = f"the cluster is not healthy after {human_seconds(timeout_s)}: {'; '.join(problems)}"
             raise CtlError("not_observed", message, hint=Advice("to see the problems and their fixes", Command("doctor")))

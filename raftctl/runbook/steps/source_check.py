@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -43,6 +43,8 @@ SOURCE_AGREES: Final = Finding(
 """The rule as a plan shows it. A plan compares nothing, because any time may pass at its prompt."""
 PREPARED_FROM_BYTES: Final = 4 * 1024 * 1024
 """A node reads less data than this so quickly that preparing the node would save no time."""
+_CANNOT_READ: Final = frozenset({"storage_failed", "fatal", "raft_stopped"})
+"""The errors of a node that cannot read its data."""
 _HINT: Final = Advice(
     "to see which nodes agree",
     Command("verify digest"),
@@ -50,6 +52,13 @@ _HINT: Final = Advice(
     Command("trigger transfer-leader", to=N),
     "then repeat the rebuild; if no other voter can confirm that data, add --override source-agrees",
 )
+
+
+class Agreement(NamedTuple):
+    """The result of a comparison: the rule `source-agrees`, and the nodes that have the leader's digest."""
+
+    finding: Finding
+    agreeing: list[int]
 
 
 def check_source(run: Run, target: int) -> str:
@@ -65,43 +74,55 @@ def check_source(run: Run, target: int) -> str:
     observed = run.client.observe()
     has_unconfirmed_leader = observed.leader is not None and observed.leader.node_id not in run.sources
     if not run.sources or has_unconfirmed_leader:
-        result, equal = _compare_with_retries(run, target)
-        (result,) = run.overridden([result])
-        enforce([result], f"copy unconfirmed data to node {target}")
-        if result.verdict is not Verdict.OK and str(result) not in run.output.warnings:
-            run.output.warn(str(result))
-        if result.verdict is Verdict.OVERRIDDEN:
-            run.sources = observed.membership.voters  # an override accepts the data of whichever voter leads
-        else:
-            run.sources = equal
+        result = _confirm_sources(run, observed, target)
         run.state.source_check = SourceCheck(result.verdict, result.measured, round(time.monotonic() - begun, 3))
     assert run.state.source_check is not None
     return run.state.source_check.measured
 
 
-def source_agrees(source: int, digests: dict[int, DigestReply]) -> tuple[Finding, list[int]]:
-    """Judge the digests of undamaged voters at one position.
+def _confirm_sources(run: Run, observed: Observation, target: int) -> Finding:
+    """Compare the data, enforce the rule, and set `run.sources` to the nodes whose data is accepted."""
+    agreement = _compare_with_retries(run, target)
+    (result,) = run.overridden([agreement.finding])
+    enforce([result], f"copy unconfirmed data to node {target}")
+    if result.verdict is not Verdict.OK and str(result) not in run.output.warnings:
+        run.output.warn(str(result))
+    if result.verdict is Verdict.OVERRIDDEN:
+        run.sources = observed.membership.voters  # an override accepts the data of whichever voter leads
+    else:
+        run.sources = agreement.agreeing
+    return result
 
-    Return the finding, and the nodes whose digest equals that of `source`. Without any digests, the finding warns
-    that nothing could be compared.
+
+def source_agrees(source: int, digests: dict[int, DigestReply]) -> Agreement:
+    """Judge the digests of undamaged voters at one position. `source` is the leader.
+
+    Without any digests, the finding warns that nothing could be compared.
     """
-    equal = sorted(node for node, reply in digests.items() if reply.digest == digests[source].digest)
+    agreeing = sorted(node for node, reply in digests.items() if reply.digest == digests[source].digest)
     if source in outvoted(digests):
-        measured = f"the data of the leader, node {source}, differs from that of {node_list(sorted({*digests} - {*equal}))}"
-        if not any(hashes_own_snapshot(reply.program) for reply in digests.values()):
-            return replace(SOURCE_AGREES, verdict=Verdict.FAIL, measured=measured, hint=_HINT), equal
+        return Agreement(_source_differs(source, digests, agreeing), agreeing)
+    if len(agreeing) > 1:
+        confirmed = replace(SOURCE_AGREES, verdict=Verdict.OK, measured=f"{node_list(agreeing)} have the same data")
+        return Agreement(confirmed, agreeing)
+    return Agreement(_no_witness(), agreeing)
+
+
+def _source_differs(source: int, digests: dict[int, DigestReply], agreeing: list[int]) -> Finding:
+    """Return the finding for an outvoted leader. It is only a warning if equal states may have different digests."""
+    differing = sorted(node for node in digests if node not in agreeing)
+    measured = f"the data of the leader, node {source}, differs from that of {node_list(differing)}"
+    if any(hashes_own_snapshot(reply.program) for reply in digests.values()):
         measured = f"{measured}, but the application may encode equal states differently"
-        return replace(SOURCE_AGREES, verdict=Verdict.WARN, measured=measured), equal
-    if len(equal) > 1:
-        return replace(SOURCE_AGREES, verdict=Verdict.OK, measured=f"{node_list(equal)} have the same data"), equal
-    return _no_witness(), equal
+        return replace(SOURCE_AGREES, verdict=Verdict.WARN, measured=measured)
+    return replace(SOURCE_AGREES, verdict=Verdict.FAIL, measured=measured, hint=_HINT)
 
 
 def _no_witness() -> Finding:
     return replace(SOURCE_AGREES, verdict=Verdict.WARN, measured="no other undamaged voter can be compared with the leader")
 
 
-def _compare_with_retries(run: Run, target: int) -> tuple[Finding, list[int]]:
+def _compare_with_retries(run: Run, target: int) -> Agreement:
     """Return the result of `_compare`, or an unknown verdict without any nodes if the comparison fails.
 
     Raises:
@@ -112,16 +133,16 @@ def _compare_with_retries(run: Run, target: int) -> tuple[Finding, list[int]]:
     except CtlError as error:
         if error.code in {"lock_lost", *LEADER_CHANGED}:
             raise
-        return replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), []
+        return Agreement(replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), [])
 
 
-def _compare(run: Run, target: int) -> tuple[Finding, list[int]]:
-    """Compare the leader with the undamaged voters. Return the finding, and the nodes that have the leader's digest."""
+def _compare(run: Run, target: int) -> Agreement:
+    """Compare the leader with the undamaged voters, once."""
     observed = run.client.observe(full_timeout_for=ALL_NODES)
     up = [node for node in observed.membership.voters if observed.is_up(node)]
     intact = [node for node in up if (status := observed.status(node)) is not None and not status.is_damaged]
     if len(intact) < 2 or not observed.quorum.reached:
-        return _no_witness(), []
+        return Agreement(_no_witness(), [])
     source = leader_of(observed).node_id
     witnesses = sorted({*intact} - {source})
     for node, side in _sides_to_prepare(observed, intact, target).items():
@@ -145,7 +166,8 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
         return {}
     sides = {}
     status = observed.status(target)
-    keeps_members = target in voters and not (status is not None and observed.is_new_incarnation(status))
+    has_new_incarnation = status is not None and observed.is_new_incarnation(status)
+    keeps_members = target in voters and not has_new_incarnation
     if keeps_members and leader.purged is not None:
         sides[leader.node_id] = "source"
     if target in intact and len(intact) - 1 >= majority(len(voters)):
@@ -156,8 +178,8 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
 def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
     """Return digests at a new entry. The nodes compute at once, and no node is awaited once a majority agrees.
 
-    `mark_for_digests` appends that entry. If the engine has no such entries, one call must ask all nodes. The
-    target is then left out, so that it cannot block its own repair.
+    `mark_for_digests` appends that entry. etcd has no such entries, so there a single call must ask all nodes, and
+    an error of any node fails the call. The target is then left out, so that it cannot block its own repair.
     """
     if (index := run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)) is None:
         return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
@@ -168,10 +190,11 @@ def _digests(run: Run, observed: Observation, source: int, witnesses: list[int],
         try:
             digests |= digests_at(run, [node], index)
         except CtlError as error:
-            if error.code not in {"storage_failed", "fatal", "raft_stopped"}:
+            if error.code not in _CANNOT_READ:
                 raise
             if node == source:  # a leader with a failed disk hands over leadership, so the caller tries again
                 raise CtlError("no_leader", f"the leader cannot read its data: {error.message}") from error
+            # A witness that cannot read its data is left out.
         agreeing = [reply for reply in digests.values() if reply.digest == digests[source].digest]
         if len(agreeing) >= needed:
             break

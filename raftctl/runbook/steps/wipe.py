@@ -11,8 +11,9 @@ The simple answer is to wipe again whenever in doubt. But a node that has run si
 acknowledged entries that the barrier does not protect, and a second wipe could lose them. The
 opposite answer, to assume that the wipe happened, reports a rejoin of a node that kept its old data.
 
-The design: the wipe is an *order* that is valid for one run of the engine, and only the node itself
-is believed about the result.
+The design: the wipe is an *order* that is valid for one run of the engine, that is, until the engine is started
+again. Only the node itself is believed about the result.
+
 A wipe deletes nothing. It moves the old data aside on the node, where it is called *retired data*.
 
 1. The order is in the journal before it is sent. An order that is sent twice wipes once, and gets
@@ -93,7 +94,7 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
             return _summary(state)
         run.note(f"node {target} was started before it could be wiped")
         state.wipe_order = None
-    is_first = state.wipe_order is None
+    is_first_attempt = state.wipe_order is None
     if state.wipe_order is None:
         state.wipe_order = prepare()
     order = state.wipe_order
@@ -101,9 +102,7 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
     try:
         state.retired_to = driver.wipe(order)
     except CtlError as error:
-        # A refusal proves that nothing was wiped only if the order was never sent before.
-        is_refusal = driver.names_retired and not error.outcome_unknown and error.code != "command_failed"
-        if is_first and is_refusal:
+        if is_first_attempt and _is_refusal(error, driver):  # after an earlier attempt, the node may be wiped anyway
             state.wipe_order = None
             run.save()
             raise
@@ -118,6 +117,18 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
     return _summary(state)
 
 
+def _is_refusal(error: CtlError, driver: Driver) -> bool:
+    """Return whether an error proves that this attempt wiped nothing. A person or a failed command may have wiped."""
+    return driver.names_retired and not error.outcome_unknown and error.code != "command_failed"
+
+
+def _forget_wipe(state: WipeState) -> None:
+    """Drop the order, because the running node has shown that it was not wiped."""
+    state.wipe_order = None
+    state.retired_to = ""
+    state.ran_wiped = False
+
+
 def _summary(state: WipeState) -> str:
     return f"old data kept in {state.retired_to}" if state.retired_to else "the driver did not say where the old data is"
 
@@ -125,11 +136,15 @@ def _summary(state: WipeState) -> str:
 def _has_run_since(run: Run, target: int, order: WipeOrder) -> bool:
     """Return whether the engine is known to have been started since the order: it runs, or has run and stopped."""
     status = status_if_up(run.client, target)
-    return status is not None and (not status.stopped or order.engine_run not in {None, status.engine_run})
+    if status is None:
+        return False
+    if not status.stopped:
+        return True
+    return order.engine_run is not None and order.engine_run != status.engine_run
 
 
 def retired_since(state: WipeState, listing: RetiredList) -> list[Retired]:
-    """Return the retired data that is not older than the run.
+    """Return the retired data that the node did not have before this run.
 
     Journals of version 0.3 have no `retired_before`, so the data is then recognised by its name or by the
     reason of the wipe.
@@ -137,7 +152,8 @@ def retired_since(state: WipeState, listing: RetiredList) -> list[Retired]:
     if state.retired_before is not None:
         return [one for one in listing.items if one.name not in state.retired_before]
     reason = state.wipe_order.reason if state.wipe_order is not None else None
-    return [one for one in listing.items if one.name == PurePosixPath(state.retired_to).name or one.reason == reason]
+    name = PurePosixPath(state.retired_to).name
+    return [one for one in listing.items if one.name == name or one.reason == reason]
 
 
 def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
@@ -148,27 +164,33 @@ def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
     Raises:
         CtlError: The node does not answer.
     """
-
-    def ask() -> tuple[NodeStatus, RetiredList | None]:
-        status = run.client.status(target)
-        listing = run.session.engine.retired([target])[target]
-        if not isinstance(listing, CtlError):
-            return status, listing
-        if listing.status == HTTPStatus.NOT_FOUND:
-            return status, None
-        raise listing
-
     if state.wipe_order is None:
         return False
-    status, listing = retry_on_leader_change(run, ask)
+    status, listing = retry_on_leader_change(run, lambda: _status_and_retired(run, target))
     name = PurePosixPath(state.retired_to).name
-    is_named = _RETIRED.fullmatch(name) is not None  # whether the driver has said where the old data is
-    if listing is None:  # a node of version 0.2 has no list of retired data, so only the output of the wipe is available
-        return is_named or recovers(status, state.wipe_order)
-    matching = [one.name for one in retired_since(state, listing) if one.name == name or not is_named]
-    if matching and not is_named:
-        state.retired_to = matching[-1]
+    is_named_by_driver = _RETIRED.fullmatch(name) is not None
+    if listing is None:  # without a list, the driver's word must do
+        return is_named_by_driver or recovers(status, state.wipe_order)
+
+    new_names = [one.name for one in retired_since(state, listing)]
+    if is_named_by_driver:
+        matching = [one for one in new_names if one == name]
+    else:
+        matching = new_names
+        if matching:
+            state.retired_to = matching[-1]
     return bool(matching) or recovers(status, state.wipe_order)
+
+
+def _status_and_retired(run: Run, target: int) -> tuple[NodeStatus, RetiredList | None]:
+    """Return a node's status and its list of retired data. A node of version 0.2 has no such list."""
+    status = run.client.status(target)
+    listing = run.session.engine.retired([target])[target]
+    if not isinstance(listing, CtlError):
+        return status, listing
+    if listing.status == HTTPStatus.NOT_FOUND:
+        return status, None
+    raise listing
 
 
 def check_seen(run: Run, state: WipeState, target: int) -> None:
@@ -179,9 +201,7 @@ def check_seen(run: Run, state: WipeState, target: int) -> None:
     """
     state.wipe_seen = state.wipe_seen or look_for_wipe(run, state, target)
     if not state.wipe_seen:
-        state.wipe_order = None
-        state.retired_to = ""
-        state.ran_wiped = False
+        _forget_wipe(state)
         run.save()
         hint = f"check that the driver's wipe command acts on the data directory of node {target}"
         raise CtlError("not_observed", f"node {target} runs, but shows no sign of a wipe", hint=hint)
@@ -236,14 +256,13 @@ def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
         return None  # nothing was wiped, or the undo was already requested: the node decides
     status = status_if_up(run.client, target)
     if state.recovered or status is None or not _has_run_since(run, target, order):
-        return state.recovered
+        return state.recovered  # a reason is saved already, or the node cannot show a new one
+
     if not look_for_wipe(run, state, target):
-        state.wipe_order = None
-        state.retired_to = ""
-        state.ran_wiped = False
+        _forget_wipe(state)
     elif status.recovering is None:
         state.recovered = f"node {target} has already received new data (beyond {order.recover_until})"
-    elif _place(status.last_log) > _place(order.recover_until):
+    elif _log_position(status.last_log) > _log_position(order.recover_until):
         state.recovered = f"node {target} has already acknowledged new data (beyond {order.recover_until})"
     run.save()
     return state.recovered
@@ -317,7 +336,8 @@ def _ask_node_for_retired(run: Run, state: WipeState, target: int, driver: Drive
         start_for_undo(run, target, driver.start)
     if not look_for_wipe(run, state, target):
         return False
-    state.ran_wiped |= is_down
+    if is_down:  # the node was started above
+        state.ran_wiped = True
     if not state.retired_to:
         raise point_of_no_return(f"node {target} was wiped, but the reply with the location of its old data was lost")
     if is_down and driver.undoes_wipes:
@@ -333,7 +353,9 @@ def start_for_undo(run: Run, target: int, start: Callable[[], None]) -> bool:
     try:
         start()
     except CtlError as error:
-        status = None if error.code == "lock_lost" else status_if_up(run.client, target)
+        if error.code == "lock_lost":
+            raise
+        status = status_if_up(run.client, target)
         if status is None or not status.cannot_start:
             raise
         return False
@@ -349,17 +371,25 @@ def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order
     try:
         driver.restore(state.retired_to)
     except CtlError as error:
-        if error.outcome_unknown or error.code in {"unreachable", "lock_lost"} or "quorum-stays" in error.rule_ids:
+        if not _has_node_refused(error):
             raise
         driver.start()
         # A refusal means that the node has newer entries, or that an earlier request succeeded and its reply was
         # lost. The node's status tells which.
-        if not was_asked_before or recovers(run.client.status(target), order):
+        is_restored_already = was_asked_before and not recovers(run.client.status(target), order)
+        if not is_restored_already:
             state.restore_asked = None
             run.save()
             raise point_of_no_return(f"node {target} refuses to restore its old data: {error.message}") from error
 
 
-def _place(log_id: LogId | None) -> tuple[int, int]:
+def _has_node_refused(error: CtlError) -> bool:
+    """Return whether a failed restore counts as the node's refusal, rather than as a failure to ask the node."""
+    if error.outcome_unknown or error.code in {"unreachable", "lock_lost"}:
+        return False
+    return "quorum-stays" not in error.rule_ids  # that rule is raftctl's own
+
+
+def _log_position(log_id: LogId | None) -> tuple[int, int]:
     """Return the position of an entry as elections compare it (paper 5.4.1)."""
     return (0, 0) if log_id is None else (log_id.term, log_id.index)

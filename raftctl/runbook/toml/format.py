@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -34,26 +34,39 @@ BUILT_IN: Final = frozenset({"node", "cluster"})
 _STEP_HEADER: Final = re.compile(r"^\s*\[\[\s*steps\s*\]\]", re.MULTILINE)
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 
+# The parts of msgspec's error messages, as in "Object missing required field `do` - at `$.steps[0]`".
 _MISSING: Final = re.compile(r"missing required field `([\w-]+)`")
+_UNKNOWN: Final = re.compile(r"unknown field `(.+)`")
+_STEP_IN_MESSAGE: Final = re.compile(r"\$\.steps\[(\d+)\]")
+_STEP_IN_PATH: Final = re.compile(r"\.steps\[(\d+)\]\.?")
+
 _EXAMPLES: Final = {
     "name": 'put name = "…" before the first step',
     "steps": 'a step begins with [[steps]] and a line such as do = "snapshot"',
     "do": 'add a line such as do = "snapshot"',
 }
+"""The hint for each missing key."""
 
-ACTIONS: Final[Mapping[str, tuple[frozenset[str], frozenset[str]]]] = {
-    # action: (required keys, optional keys); time-limit is allowed for each
-    "heartbeat": (frozenset(), frozenset()),
-    "snapshot": (frozenset({"nodes"}), frozenset()),
-    "purge-log": (frozenset({"nodes", "upto"}), frozenset()),
-    "elect": (frozenset({"nodes"}), frozenset()),
-    "transfer-leader": (frozenset({"nodes"}), frozenset()),
-    "drain": (frozenset({"nodes"}), frozenset()),
-    "undrain": (frozenset({"nodes"}), frozenset()),
-    "restart": (frozenset({"nodes"}), frozenset({"driver"})),
-    "wait": (frozenset({"until"}), frozenset()),
-    "command": (frozenset({"run"}), frozenset({"nodes", "undo"})),
-    "manual": (frozenset({"say", "until"}), frozenset({"nodes"})),
+
+class ActionKeys(NamedTuple):
+    """The keys of an action. Every step may also have `name` and `time-limit`."""
+
+    required: frozenset[str] = frozenset()
+    optional: frozenset[str] = frozenset()
+
+
+ACTIONS: Final[Mapping[str, ActionKeys]] = {
+    "heartbeat": ActionKeys(),
+    "snapshot": ActionKeys(frozenset({"nodes"})),
+    "purge-log": ActionKeys(frozenset({"nodes", "upto"})),
+    "elect": ActionKeys(frozenset({"nodes"})),
+    "transfer-leader": ActionKeys(frozenset({"nodes"})),
+    "drain": ActionKeys(frozenset({"nodes"})),
+    "undrain": ActionKeys(frozenset({"nodes"})),
+    "restart": ActionKeys(frozenset({"nodes"}), optional=frozenset({"driver"})),
+    "wait": ActionKeys(frozenset({"until"})),
+    "command": ActionKeys(frozenset({"run"}), optional=frozenset({"nodes", "undo"})),
+    "manual": ActionKeys(frozenset({"say", "until"}), optional=frozenset({"nodes"})),
 }
 UNTIL: Final = ("healthy", "leader", "up", "down")
 """The values of `until`.
@@ -136,14 +149,15 @@ def parse(text: str, where: str) -> RunbookFile:
     try:
         file = msgspec.convert(document, RunbookFile)
     except msgspec.ValidationError as error:
-        raise _invalid(where + _line_of(text, str(error)), _in_file_terms(str(error)), _hint(str(error))) from error
+        message = str(error)
+        raise _invalid(where + _line_of(text, message), _in_file_terms(message), _hint(message)) from error
     if _NAME.fullmatch(file.name) is None:
         raise _invalid(where, f"name = {file.name!r} is not valid", "use letters, digits, - and _, and begin with a letter")
     for name in file.parameters:
         if _NAME.fullmatch(name) is None or name in BUILT_IN:
             raise _invalid(where, f"parameters.{name} is not a valid parameter name")
     for number, step in enumerate(file.steps, start=1):
-        _check(step, {*file.parameters, *BUILT_IN}, partial(place_of, text, where, number))
+        _check_step(step, {*file.parameters, *BUILT_IN}, partial(place_of, text, where, number))
     return file
 
 
@@ -168,33 +182,44 @@ def _number_to_text(table: object, key: str) -> None:
         table[key] = str(value)
 
 
-def _lines(text: str) -> list[int]:
-    """Return the line of each step header. Inline tables have no headers, so line 1 is then used for all steps."""
-    found = [text.count("\n", 0, match.start()) + 1 for match in _STEP_HEADER.finditer(text)]
-    return found or [1]
+def _header_lines(text: str) -> list[int]:
+    """Return the line number of each step's header. Inline tables have no headers, so all steps then get line 1."""
+    line_numbers = [text.count("\n", 0, match.start()) + 1 for match in _STEP_HEADER.finditer(text)]
+    return line_numbers or [1]
+
+
+def _header_line(headers: Sequence[int], number: int) -> int:
+    """Return the line of the header of a step, counted from 1. A step beyond the last header gets that header's line."""
+    return headers[min(number, len(headers)) - 1]
 
 
 def place_of(text: str, where: str, number: int, key: str = "") -> str:
     """Return the position of a step, or of one of the step's keys, such as `night.toml, line 9: step 2`.
     Steps count from 1.
     """
-    lines = _lines(text)
-    first = lines[min(number, len(lines)) - 1]
-    end = lines[number] - 1 if number < len(lines) else None  # the last step ends with the file
-    of_step = text.split("\n")[first - 1 : end]
-    for at, line in enumerate(of_step, start=first):
-        if key and re.match(rf"\s*\"?{key}\"?\s*=", line):
-            return f"{where}, line {at}: step {number}"
-    return f"{where}, line {first}: step {number}"
+    headers = _header_lines(text)
+    first_line = _header_line(headers, number)
+    has_next_step = number < len(headers)
+    last_line = _header_line(headers, number + 1) - 1 if has_next_step else None
+    lines_of_step = text.split("\n")[first_line - 1 : last_line]
+    for line_number, line in enumerate(lines_of_step, start=first_line):
+        if key and _sets_key(line, key):
+            return f"{where}, line {line_number}: step {number}"
+    return f"{where}, line {first_line}: step {number}"
+
+
+def _sets_key(line: str, key: str) -> bool:
+    """Return whether a line begins with `key =` or `"key" =`."""
+    return re.match(rf"\s*\"?{key}\"?\s*=", line) is not None
 
 
 def _line_of(text: str, message: str) -> str:
     """Return ", line N" for the place that an error message of msgspec names, or an empty string."""
-    match = re.search(r"\$\.steps\[(\d+)\]", message)
-    lines = _lines(text)
-    if match is None:
+    step = _STEP_IN_MESSAGE.search(message)
+    if step is None:
         return ", line 1" if _MISSING.search(message) else ""
-    return f", line {lines[min(int(match[1]), len(lines) - 1)]}"
+    number = int(step[1]) + 1
+    return f", line {_header_line(_header_lines(text), number)}"
 
 
 def _in_file_terms(message: str) -> str:
@@ -202,21 +227,27 @@ def _in_file_terms(message: str) -> str:
 
     Such a message ends with a path if the error is not at the top level, as in "… - at `$.steps[0].nodes`".
     """
-    what, _, path = message.partition(" - at `$")
-    step = re.match(r"\.steps\[(\d+)\]\.?", path)
-    key = (path[step.end() :] if step else path).strip(".`")
-    where = f"step {int(step[1]) + 1}" if step else "the runbook"
-    if key:
-        where += f", {key}"
-    missing = _MISSING.search(what)
-    unknown = re.search(r"unknown field `(.+)`", what)
-    if missing is not None:
-        return f"{where} has no {missing[1]}"
-    if unknown is not None:
-        return f"{where} has an unknown key: {unknown[1]}"
-    if "length >= 1" in what:
+    problem, _, path = message.partition(" - at `$")
+    subject = _subject_of(path)
+    if missing := _MISSING.search(problem):
+        return f"{subject} has no {missing[1]}"
+    if unknown := _UNKNOWN.search(problem):
+        return f"{subject} has an unknown key: {unknown[1]}"
+    if "length >= 1" in problem:
         return "the runbook has no steps"
-    return f"{where}: {what[:1].lower()}{what[1:]}"
+    return f"{subject}: {problem[:1].lower()}{problem[1:]}"
+
+
+def _subject_of(path: str) -> str:
+    """Return a path of msgspec in words: `.steps[0].nodes` becomes "step 1, nodes"."""
+    if step := _STEP_IN_PATH.match(path):
+        table = f"step {int(step[1]) + 1}"
+        rest = path[step.end() :]
+    else:
+        table = "the runbook"
+        rest = path
+    key = rest.strip(".`")
+    return f"{table}, {key}" if key else table
 
 
 def _hint(message: str) -> str:
@@ -230,7 +261,7 @@ def _step_keys() -> set[str]:
     return {field.encode_name for field in msgspec.structs.fields(StepEntry)}
 
 
-def _check(step: StepEntry, names: set[str], place: Callable[[str], str]) -> None:
+def _check_step(step: StepEntry, names: set[str], place: Callable[[str], str]) -> None:
     """Check one step.
 
     Args:
@@ -242,11 +273,11 @@ def _check(step: StepEntry, names: set[str], place: Callable[[str], str]) -> Non
     _check_until(step, place("until"))
     if step.time_limit is not None:
         parse_duration(step.time_limit, f"{place('time-limit')}: time-limit", code="config")
-    known = names if step.nodes is not None else names - {"node"}
+    placeholders = names if step.nodes is not None else names - {"node"}
     for key in ("nodes", "upto", "run", "undo", "say", "driver"):
-        _check_template(getattr(step, key), known, f"{place(key)}: {key}", is_command=key in {"run", "undo"})
+        _check_template(getattr(step, key), placeholders, f"{place(key)}: {key}", is_command=key in {"run", "undo"})
     if step.upto is not None and "{" not in str(step.upto):  # without a placeholder, the value is already known
-        entry_of(step, {}, place("upto"))
+        entry_of(step, {}, place("upto"))  # raises if it is not valid
     for item in step.node_items:
         if isinstance(item, str) and item not in GROUPS and _is_plain_word(item):
             hint = f"valid values: {', '.join(GROUPS)}, or a list of ids or addresses"
@@ -285,7 +316,8 @@ def _check_until(step: StepEntry, where: str) -> None:
 
 
 def _check_template(value: Any, names: set[str], where: str, *, is_command: bool) -> None:
-    for text in value if isinstance(value, list) else [value]:
+    items = value if isinstance(value, list) else [value]
+    for text in items:
         if isinstance(text, str):
             split_template(text, names, "parameter", where, is_command=is_command)
 
@@ -352,12 +384,21 @@ def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observatio
         text = item.format_map(values) if isinstance(item, str) else str(item)
         if text in groups:
             nodes |= groups[text]
-            continue
-        node = None
-        with suppress(CtlError):
-            node = parse_node(text, lambda: observed)
-        if node is None or node not in members:
-            hint = f"{are('member', sorted(members))}; or use {', '.join(GROUPS)}"
-            raise _invalid(where, f"{text!r} is not a member", hint)
-        nodes.add(node)
+        else:
+            nodes.add(_member_named(text, observed, where))
     return sorted(nodes, key=lambda node: (node == leader, node))
+
+
+def _member_named(text: str, observed: Observation, where: str) -> int:
+    """Return the member with this id or address.
+
+    Raises:
+        CtlError: `config` if there is no such member.
+    """
+    members = {*observed.membership.members}
+    with suppress(CtlError):
+        node = parse_node(text, lambda: observed)
+        if node in members:
+            return node
+    hint = f"{are('member', sorted(members))}; or use {', '.join(GROUPS)}"
+    raise _invalid(where, f"{text!r} is not a member", hint)

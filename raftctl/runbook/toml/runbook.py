@@ -106,23 +106,25 @@ class FileRunbook(Runbook):
         if not progress.begun:
             return ()
         node = progress.begun[-1].rpartition("-")[2]  # the name of a step ends with its node, if it has one
-        are_others_healthy = node.isdecimal() and not not_healthy(observed, but=int(node))
-        return {"all-healthy"} if are_others_healthy else ()
+        if not node.isdecimal():
+            return ()
+        problems_of_others = not_healthy(observed, but=int(node))
+        return () if problems_of_others else {"all-healthy"}
 
     # -- the plan ----------------------------------------------------------------------------------
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         values = self._values(observed.cluster)
-        nodes = [
-            nodes_of(entry, values, observed, place_of(self.params.text, self.params.where, number))
+        nodes_of_entries = [
+            nodes_of(entry, values, observed, self._place_of(number))
             for number, entry in enumerate(self._file.steps, start=1)
         ]
-        entries = list(zip(self._file.steps, nodes, strict=True))
+        entries = list(zip(self._file.steps, nodes_of_entries, strict=True))
         restarted = []
-        for number, (entry, on) in enumerate(entries, start=1):
-            self._check(session, observed, entry, on, partial(place_of, self.params.text, self.params.where, number))
+        for number, (entry, nodes) in enumerate(entries, start=1):
+            self._check_entry(session, observed, entry, nodes, number)
             if entry.do == "restart":
-                restarted += on
+                restarted += nodes
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
             findings=[
@@ -131,44 +133,47 @@ class FileRunbook(Runbook):
                 all_healthy(observed, overridable=True),
                 no_lock(observed, NO_NODE, lock_holder),
             ],
-            steps=[self._sentence(entry, on, values) for entry, on in entries],
+            steps=[_sentence(entry, nodes, values) for entry, nodes in entries],
             notes=ended_drains(observed, restarted),
             tier=Tier.MILD if all(entry.do in _MILD for entry in self._file.steps) else Tier.MODERATE,
             state=FileState(
                 cluster=observed.cluster,
                 file={"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
-                nodes=nodes,
+                nodes=nodes_of_entries,
                 drained=observed.drained,
                 stops_writes=len(observed.membership.voters) < 3,
             ),
         )
 
-    def _check(
-        self, session: Session, observed: Observation, entry: StepEntry, nodes: Sequence[int], place: Callable[[str], str]
+    def _place_of(self, number: int, key: str = "") -> str:
+        return place_of(self.params.text, self.params.where, number, key)
+
+    def _check_entry(
+        self, session: Session, observed: Observation, entry: StepEntry, nodes: Sequence[int], number: int
     ) -> None:
-        """Check a step with the actual values, so that it does not fail after earlier steps have changed nodes.
+        """Check an entry with the actual values, so that it does not fail after earlier steps have changed nodes.
 
         Raises:
-            CtlError: `config` if the step is invalid. The message names the file and the line.
+            CtlError: `config` if the entry is invalid. The message names the file and the line.
         """
         values = {**self._values(observed.cluster), "node": nodes[0] if nodes else ""}
         if entry.upto is not None:
-            entry_of(entry, values, place("upto"))
+            entry_of(entry, values, self._place_of(number, "upto"))  # raises if `upto` is not a log index
         for key, template in (("run", entry.run), ("undo", entry.undo)):
             if template:
-                where = f"{place(key)}: {key}"
-                if "{cluster}" in template:
-                    check_harmless(observed.cluster, "the cluster's name", where)
-                check_program(_words(template, values, where)[0], where)
+                _check_command(template, values, observed.cluster, f"{self._place_of(number, key)}: {key}")
         learners = sorted({*nodes} & {*observed.membership.learners})
         if learners and entry.do in {"elect", "transfer-leader"}:
-            raise CtlError("config", f"{place('nodes')}: node {learners[0]} is a learner, and cannot lead")
+            raise CtlError("config", f"{self._place_of(number, 'nodes')}: node {learners[0]} is a learner, and cannot lead")
         if entry.do == "restart":
-            for node in nodes:
-                try:
-                    check_driver(session, node, self._driver(entry, node))
-                except CtlError as error:
-                    raise CtlError("config", f"{place('driver')}: {error.message}", hint=error.hint) from error
+            self._check_drivers(session, entry, nodes, number)
+
+    def _check_drivers(self, session: Session, entry: StepEntry, nodes: Sequence[int], number: int) -> None:
+        for node in nodes:
+            try:
+                check_driver(session, node, self._driver(entry, node))
+            except CtlError as error:
+                raise CtlError("config", f"{self._place_of(number, 'driver')}: {error.message}", hint=error.hint) from error
 
     def _driver(self, entry: StepEntry, node: int) -> str:
         if entry.driver:
@@ -179,31 +184,11 @@ class FileRunbook(Runbook):
         """Return the values of the placeholders. `{node}` is kept as it is, because it differs for each node of a step."""
         return {"cluster": cluster, "node": "{node}", **self.params.values}
 
-    def _sentence(self, entry: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
-        label = f"{entry.name}: " if entry.name else ""
-        if nodes:
-            on = f" on {node_list(nodes)}"
-        elif entry.nodes is not None:
-            on = " on no node"
-        else:
-            on = ""
-        match entry.do:
-            case "command":
-                back = "" if entry.undo else " (cannot be rolled back)"
-                return f"{label}run {(entry.run or '').format_map(values)}{on}{back}"
-            case "manual":
-                return f"{label}ask a person: {(entry.say or '').format_map(values)}{on}, and wait until {_goal(entry)}"
-            case "wait":
-                return f"{label}wait until {_goal(entry)}"
-            case _:
-                upto = f" up to {str(entry.upto).format_map(values)}" if entry.upto is not None else ""
-                return f"{label}{entry.do}{upto}{on}"
-
     def steps(self) -> Sequence[Step]:
         """Return one step for each node of each entry in the file, or one step for an entry without nodes."""
         steps: list[Step] = []
-        for number, (entry, on) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
-            nodes = [NO_NODE] if entry.nodes is None else on
+        for number, (entry, planned_nodes) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
+            nodes = [NO_NODE] if entry.nodes is None else planned_nodes
             steps += [self._step(number, entry, node) for node in nodes]
         return steps or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
 
@@ -238,7 +223,7 @@ class FileRunbook(Runbook):
         A restart is always refused if it would cost the quorum. But raftctl does not know what a command
         does, and a file may stop the cluster on purpose. So a command or a manual step only gets a warning,
         unless it is the first step of a resumed run. The cluster may then differ from what the author of the
-        file had in mind.
+        file had in mind, so the step is refused, which `--override` can change.
         """
         may_stop = entry.do in {"restart", "command"} or (entry.do == "manual" and entry.until == "down")
         if node == NO_NODE or not may_stop:
@@ -324,22 +309,10 @@ class FileRunbook(Runbook):
         values = {**self._values(self.state.cluster), "node": node or ""}
         instruction = (entry.say or "").format_map(values)
         limit_s = self._limit_s(entry)
-
-        def is_seen() -> bool:
-            match entry.until:
-                case "up":
-                    return is_up(run.client, node)
-                case "down":
-                    return not is_up(run.client, node)
-                case "leader":
-                    return run.client.observe().leader is not None
-                case _:
-                    problems = not_healthy(run.client.observe())
-                    return not problems
-
         goal = _goal(entry)
         limit = human_seconds(limit_s)
         run.output.say(f"please {instruction}; waiting up to {limit} until {goal}")
+        is_seen = partial(_is_goal_seen, run, entry, node)
         run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=entry.until == "down")
         return goal
 
@@ -377,6 +350,55 @@ class FileRunbook(Runbook):
             f"{file['name']} is done on cluster {data['cluster']}: {counted(len(data['steps']), 'step')}.",
             f"  file:      {file['path']}, sha256 {file['sha256'][:16]}…",
         ]
+
+
+def _check_command(template: str, values: Mapping[str, object], cluster: str, where: str) -> None:
+    """Check that a command can be filled in safely, and that its program exists."""
+    if "{cluster}" in template:
+        check_harmless(cluster, "the cluster's name", where)
+    program = _words(template, values, where)[0]
+    check_program(program, where)
+
+
+def _sentence(entry: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
+    """Return the line of the plan that describes an entry."""
+    label = f"{entry.name}: " if entry.name else ""
+    on_nodes = _on_nodes(entry, nodes)
+    match entry.do:
+        case "command":
+            command = (entry.run or "").format_map(values)
+            caveat = "" if entry.undo else " (cannot be rolled back)"
+            return f"{label}run {command}{on_nodes}{caveat}"
+        case "manual":
+            instruction = (entry.say or "").format_map(values)
+            return f"{label}ask a person: {instruction}{on_nodes}, and wait until {_goal(entry)}"
+        case "wait":
+            return f"{label}wait until {_goal(entry)}"
+        case _:
+            upto = f" up to {str(entry.upto).format_map(values)}" if entry.upto is not None else ""
+            return f"{label}{entry.do}{upto}{on_nodes}"
+
+
+def _on_nodes(entry: StepEntry, nodes: Sequence[int]) -> str:
+    if nodes:
+        return f" on {node_list(nodes)}"
+    if entry.nodes is not None:  # such as `learners` in a cluster without any
+        return " on no node"
+    return ""
+
+
+def _is_goal_seen(run: Run, entry: StepEntry, node: int) -> bool:
+    """Return whether the `until` of a manual step holds."""
+    match entry.until:
+        case "up":
+            return is_up(run.client, node)
+        case "down":
+            return not is_up(run.client, node)
+        case "leader":
+            return run.client.observe().leader is not None
+        case _:
+            problems = not_healthy(run.client.observe())
+            return not problems
 
 
 def _words(template: str, values: Mapping[str, object], where: str) -> list[str]:
