@@ -100,7 +100,7 @@ def load_node_config(path: Path) -> NodeConfig:
     """
     try:
         document = parse_node_toml(read_text(path), str(path))
-        is_exposed = bool(path.stat().st_mode & stat.S_IWOTH)
+        is_world_writable = bool(path.stat().st_mode & stat.S_IWOTH)
     except FileNotFoundError as error:
         raise ConfigError(f"{path} does not exist") from error
     except IsADirectoryError as error:
@@ -113,7 +113,7 @@ def load_node_config(path: Path) -> NodeConfig:
         config = parse_node_config(document, _directory_as_typed(path), path.resolve().parent)
     except ConfigError as error:
         raise type(error)(f"{path}: {error}") from error
-    if is_exposed:
+    if is_world_writable:
         alarm = Alarm("settings_exposed", f"other users can write {path}", f"chmod o-w {quote(str(path))}")
         config = msgspec.structs.replace(config, alarms=(*config.alarms, alarm))
     return config
@@ -138,11 +138,11 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     listen_raft = check_host_port(_need(listen, "listen.raft", str), "listen.raft")
     tls = read_tls(document, base, cluster)
     advertise = _advertise(document, listen_management, listen_raft, tls)
-    table = _table(document, "security")
-    tokens_file = _token_path(table, base, target or base)
-    hosts = _optional(table, "security.allowed_hosts", list) or []
-    proxies = _optional(table, "security.trusted_proxies", list) or []
-    security, alarms = read_security(
+    security_table = _table(document, "security")
+    tokens_file = _token_path(security_table, base, target or base)
+    hosts = _optional(security_table, "security.allowed_hosts", list) or []
+    proxies = _optional(security_table, "security.trusted_proxies", list) or []
+    security, tokens_alarms = read_security(
         listen_management, advertise.management, hosts, proxies, tokens_file, tls, section="security."
     )
     config = NodeConfig(
@@ -159,11 +159,12 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         scrub_interval_s=_scrub_interval_s(document),
         forward_writes=_optional(_table(document, "kv"), "kv.forward_writes", bool) or False,
         security=security,
-        alarms=(*data_dir_alarms, *alarms),
+        alarms=(*data_dir_alarms, *tokens_alarms),
         tls=tls,
         tokens_file=tokens_file,
     )
-    return msgspec.structs.replace(config, alarms=(*config.alarms, *_accepted_risks(config, table)))
+    risk_alarms = _accepted_risks(config, security_table)
+    return msgspec.structs.replace(config, alarms=(*config.alarms, *risk_alarms))
 
 
 def settings_by_name(config: NodeConfig) -> dict[str, object]:
@@ -197,12 +198,12 @@ def why_not_reached(config: NodeConfig) -> str:
     """
     parts = urlsplit(config.advertise.management)
     listens_on = config.listen_management.rpartition(":")[2]
-    usual = "443" if parts.scheme == "https" else "80"
-    if parts.port is not None or listens_on == usual:
+    default_port = "443" if parts.scheme == "https" else "80"
+    if parts.port is not None or listens_on == default_port:
         return ""
     return (
-        f"advertise.management = {config.advertise.management!r} has no port, so clients are sent to {usual}, but the node listens "
-        f"on {listens_on}. Unless a proxy is in between, add :{listens_on}"
+        f"advertise.management = {config.advertise.management!r} has no port, so clients are sent to {default_port}, "
+        f"but the node listens on {listens_on}. Unless a proxy is in between, add :{listens_on}"
     )
 
 
@@ -240,11 +241,14 @@ def _advertise(
     document: Mapping[str, object], listen_management: str, listen_raft: str, tls: TlsSettings | None
 ) -> NodeAddress:
     table = _table(document, "advertise")
-    scheme = "https" if tls is not None and tls.mode == "require" else "http"
+    requires_tls = tls is not None and tls.mode == "require"
     management = _optional(table, "advertise.management", str)
-    management = management or f"{scheme}://{_listen_as_advertised(listen_management, 'management', f'{scheme}://')}"
+    if not management:
+        scheme = "https://" if requires_tls else "http://"
+        management = scheme + _listen_as_advertised(listen_management, "management", scheme)
+    elif requires_tls:
+        management = with_https(management)
     raft = _optional(table, "advertise.raft", str) or _listen_as_advertised(listen_raft, "raft", "")
-    management = with_https(management) if scheme == "https" else management
     return check_address(NodeAddress(raft, management.rstrip("/")), "advertise")
 
 
@@ -268,8 +272,10 @@ def _bootstrap(document: Mapping[str, object], node_id: NodeId) -> dict[NodeId, 
         if not key.isdecimal():
             raise ConfigError(f"{where}: a member is named by its node_id, a positive integer")
         table = _table(listed, key, where, "bootstrap.members.ID")
-        address = NodeAddress(_need(table, f"{where}.raft", str), _need(table, f"{where}.management", str).rstrip("/"))
-        members[_node_id(int(key), where)] = check_address(address, where)
+        raft = _need(table, f"{where}.raft", str)
+        management = _need(table, f"{where}.management", str).rstrip("/")
+        address = check_address(NodeAddress(raft, management), where)
+        members[_node_id(int(key), where)] = address
     if node_id not in members:
         raise ConfigError(f"bootstrap.members does not name this node ({node_id})")
     return members
@@ -320,6 +326,22 @@ def read_tls(document: Mapping[str, object], base: Path, cluster: str) -> TlsSet
     mode = _optional(table, "tls.mode", str) or "require"
     if mode not in {"require", "allow"}:
         raise ConfigError(f"tls.mode must be 'require' or 'allow', not {mode!r}")
+    domain = _tls_domain(table, cluster)
+    refuse = [_fingerprint(item) for item in _optional(table, "tls.refuse", list) or []]
+    accept_expired = _optional(table, "tls.accept_expired", bool) or False
+    return TlsSettings(
+        cert=cert,
+        key=key,
+        ca=ca,
+        domain=domain,
+        mode="allow" if mode == "allow" else "require",
+        refuse=frozenset(refuse),
+        accept_expired=accept_expired,
+    )
+
+
+def _tls_domain(table: Mapping[str, object], cluster: str) -> str:
+    """Return `tls.domain` in lower case. By default, it is the cluster's name."""
     domain = _optional(table, "tls.domain", str)
     if domain is None:
         domain = default_domain(cluster)
@@ -327,24 +349,16 @@ def read_tls(document: Mapping[str, object], base: Path, cluster: str) -> TlsSet
             raise ConfigError(f"tls.domain is missing, as the cluster's name {cluster!r} cannot be a DNS name")
     if not is_domain(domain):
         raise ConfigError(f"tls.domain must be a DNS name, not {domain!r}")
-    refuse = [_fingerprint(item) for item in _optional(table, "tls.refuse", list) or []]
-    accept_expired = _optional(table, "tls.accept_expired", bool) or False
-    return TlsSettings(
-        cert=cert,
-        key=key,
-        ca=ca,
-        domain=domain.lower(),
-        mode="allow" if mode == "allow" else "require",
-        refuse=frozenset(refuse),
-        accept_expired=accept_expired,
-    )
+    return domain.lower()
 
 
 def _fingerprint(written: object) -> str:
-    """Return a fingerprint as `sha256:` and 64 hex digits. `openssl x509 -fingerprint` writes
-    colons.
+    """Return a fingerprint as `sha256:` and 64 hex digits.
+
+    The output of `openssl x509 -fingerprint` is accepted too: `sha256 Fingerprint=AB:CD:…`.
     """
-    digits = str(written).lower().replace("sha256 fingerprint=", "").removeprefix("sha256:").replace(":", "").strip()
+    without_label = str(written).lower().replace("sha256 fingerprint=", "").removeprefix("sha256:")
+    digits = without_label.replace(":", "").strip()
     if not re.fullmatch("[0-9a-f]{64}", digits):
         raise ConfigError(f"tls.refuse: {written!r} is not sha256: and 64 hex digits; raftctl cert show FILE prints it")
     return f"sha256:{digits}"
@@ -380,7 +394,8 @@ def read_security(
         tokens, alarms = ((), ()) if tokens_file is None else read_tokens(tokens_file)
     except ConfigError as error:
         raise TokensSettingError(f"{section}tokens: {error}") from error
-    return Security(allowed, tokens, tls, tuple(_proxy_network(proxy, section) for proxy in proxies)), alarms
+    trusted_proxies = tuple(_proxy_network(proxy, section) for proxy in proxies)
+    return Security(allowed, tokens, tls, trusted_proxies), alarms
 
 
 def _proxy_network(written: object, section: str) -> Network:
@@ -466,7 +481,7 @@ def read_tokens(path: Path) -> tuple[tuple[Token, ...], tuple[Alarm, ...]]:
 # -- values ----------------------------------------------------------------------------------------
 
 
-_OUTSIDE = ("cluster", "node_id", "data_dir")
+_TOP_LEVEL_KEYS = ("cluster", "node_id", "data_dir")
 """Settings that belong above the first section."""
 
 
@@ -475,12 +490,17 @@ def _refuse_unknown_keys(table: Mapping[str, object], where: str, known: list[st
     for key, value in table.items():
         if key in known:
             continue
-        if isinstance(value, dict) and not where:
-            for inner in _OUTSIDE:
-                if inner in value:
-                    raise ConfigError(f"{inner} is in [{key}]; move it above the first [section], and remove that line")
+        if isinstance(value, dict) and not where:  # an unknown section
+            _check_has_no_top_level_key(key, value)
         _check_not_misplaced(where, key)
         raise ConfigError(f"{where}{key} is not a setting{nearest(key, known)}")
+
+
+def _check_has_no_top_level_key(section: str, table: Mapping[str, object]) -> None:
+    """Refuse an unknown section whose header stands above a top-level setting, and so has captured it."""
+    for key in _TOP_LEVEL_KEYS:
+        if key in table:
+            raise ConfigError(f"{key} is in [{section}]; move it above the first [section], and remove that line")
 
 
 def _check_not_misplaced(where: str, key: str) -> None:
@@ -491,10 +511,12 @@ def _check_not_misplaced(where: str, key: str) -> None:
 
 def _raft(document: Mapping[str, object]) -> Config:
     values = _table(document, "raft")
-    usual = msgspec.structs.asdict(Config())
-    for key in values.keys() - usual.keys():
+    defaults = msgspec.structs.asdict(Config())
+    for key in values.keys() - defaults.keys():
         _check_not_misplaced("raft.", key)
-    return config_from_mapping({key: unquoted(value, type(usual.get(key))) for key, value in values.items()})
+    # A quoted number or boolean is converted to the type of the setting's default.
+    converted = {key: unquoted(value, type(defaults.get(key))) for key, value in values.items()}
+    return config_from_mapping(converted)
 
 
 def _table(document: Mapping[str, object], key: str, where: str = "", described_as: str = "") -> Mapping[str, object]:
@@ -516,10 +538,12 @@ def _table(document: Mapping[str, object], key: str, where: str = "", described_
 
 def _optional(table: Mapping[str, object], where: str, kind: type[T]) -> T | None:
     """Return the setting with the full name `where`, or None if it is absent."""
-    value = unquoted(table.get(where.rpartition(".")[2]), kind)
+    _, _, key = where.rpartition(".")
+    value = unquoted(table.get(key), kind)
     if value is None:
         return None
-    if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
+    is_bool_for_int = kind is int and isinstance(value, bool)  # in Python, a bool is an int
+    if not isinstance(value, kind) or is_bool_for_int:
         raise ConfigError(f"{where} must be {_KINDS[kind]}, not {value!r}")
     return value
 
@@ -554,13 +578,20 @@ def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: Nod
     used `target` instead, the directory of the link's target. If the node's data is only there, the node still uses it.
     """
     path = setting_path(written, "data_dir", base)
-    other = setting_path(written, "data_dir", target)
-    if os.path.realpath(path) == os.path.realpath(other) or not holds_data(other, cluster, node_id):
+    legacy_path = setting_path(written, "data_dir", target)
+    if os.path.realpath(path) == os.path.realpath(legacy_path):
+        return path, ()
+    if not holds_data(legacy_path, cluster, node_id):
         return path, ()
     if holds_data(path, cluster, node_id):
-        raise ConfigError(f"data_dir: both {path} and {other} hold data of this node; name the right one by its full path")
-    detail = f"the settings file is a link and data_dir is relative: {path} is empty, so the node uses {other}, which holds its data"
-    return other, (Alarm("data_dir_of_link", detail, f'set data_dir = "{other}"', node_id),)
+        raise ConfigError(
+            f"data_dir: both {path} and {legacy_path} hold data of this node; name the right one by its full path"
+        )
+    detail = (
+        f"the settings file is a link and data_dir is relative: {path} is empty, "
+        f"so the node uses {legacy_path}, which holds its data"
+    )
+    return legacy_path, (Alarm("data_dir_of_link", detail, f'set data_dir = "{legacy_path}"', node_id),)
 
 
 def _token_path(table: Mapping[str, object], base: Path, target: Path) -> Path | None:
@@ -570,10 +601,10 @@ def _token_path(table: Mapping[str, object], base: Path, target: Path) -> Path |
         if written is None:
             return None
         path = setting_path(written, "security.tokens", base)
-        other = setting_path(written, "security.tokens", target)
+        legacy_path = setting_path(written, "security.tokens", target)
     except ConfigError as error:
         raise TokensSettingError(str(error)) from error
-    return other if other.exists() and not path.exists() else path
+    return legacy_path if legacy_path.exists() and not path.exists() else path
 
 
 def setting_path(written: str, where: str, base: Path) -> Path:
@@ -610,16 +641,24 @@ def check_host_port(value: str, where: str) -> str:
     host, _, port = value.rpartition(":")
     lacks_brackets = ":" in host and not host.startswith("[")
     is_host = bool(host) and "/" not in host and not lacks_brackets
-    if not (is_host and port.isdecimal() and int(port) <= 65535):
+    if not (is_host and _is_port(port)):
         raise ConfigError(f"{where} must be host:port (an IPv6 host in brackets), not {value!r}")
     return value
 
 
+def _is_port(text: str) -> bool:
+    return text.isdecimal() and int(text) <= 65535
+
+
 def _check_url(value: str, where: str) -> None:
+    if not _is_http_url(value) or any(character in value for character in " ?#@"):
+        raise ConfigError(f"{where} must be a URL such as http://127.0.0.1:9101, not {value!r}")
+
+
+def _is_http_url(value: str) -> bool:
+    """Return whether a text is an http or https URL with a host, and with a usable port if it names one."""
     try:
         parts = urlsplit(value)
-        sound = parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
-    except ValueError:
-        sound = False
-    if not sound or any(character in value for character in " ?#@"):
-        raise ConfigError(f"{where} must be a URL such as http://127.0.0.1:9101, not {value!r}")
+        return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+    except ValueError:  # `parts.port` raises it too, for a port that is not a number in range
+        return False

@@ -69,7 +69,13 @@ def decoded(data: bytes) -> Call | ExactCall:
 def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
     """Return the encoded call as the log gets it: checked, and with this node's time and program.
 
-    The entry has the exact form where possible, even if the call has arrived in the plain form.
+    The form of the entry depends on how the call has arrived:
+
+    - A plain call becomes exact if the state has reached version 4 (`is_recorded`) and the exact form can hold its
+      arguments. Otherwise it stays plain.
+    - An exact call is refused with `PlainOnly` before version 4. It is also refused while the cluster keeps plain
+      calls, unless the command has no plain form.
+    - `prepare_deploy` and a reset of the time have entries of their own.
     """
     state = codec.state
     call = decoded(data)
@@ -95,8 +101,8 @@ def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -
 
     check_fit(codec, call, members, is_command=True)
     _check_versions(state, state.commands[call.name], members)
-    without = _not_everywhere(state, call.name, members)
-    return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=without).encoded()
+    set_aside = _attributes_to_set_aside(state, call.name, members)
+    return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=set_aside).encoded()
 
 
 def _built_in_entry(state: State, call: ExactCall, now_ms: int) -> bytes:
@@ -121,7 +127,7 @@ def _expectation(state: State, call: ExactCall) -> bytes:
     return entry
 
 
-def _not_everywhere(state: State, command: str, members: Collection[int]) -> list[str]:
+def _attributes_to_set_aside(state: State, command: str, members: Collection[int]) -> list[str]:
     """Return this node's attributes that another member lacks.
 
     These are *set aside* for the command: it sees their first values, and its changes to them are undone.
@@ -132,18 +138,26 @@ def _not_everywhere(state: State, command: str, members: Collection[int]) -> lis
     programs = state.programs.in_force(members)
     if {program.id for program in programs.values()} <= {state.program.id}:
         return []
-    changes_per_program = [{*program.changes.get(command, ())} for program in programs.values()]
-    # Suppose that in one version of the class, the command changes only attributes that it changes in all
-    # versions. The other versions then only add to that effect, and their additions may be set aside.
-    # Before version 5 of the recipes, programs omit the changes made by helper functions, so this cannot be known.
-    only_adds = state.version >= TRACKED and set.intersection(*changes_per_program) in changes_per_program
-    if not only_adds:
-        for name in sorted(set.union(*changes_per_program)):
-            if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
-                raise NotYetSupported(
-                    f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
-                )
+    _check_effect_is_kept(state, command, programs)
     return sorted({name for program in programs.values() for name in state.program.missing_in(program)})
+
+
+def _check_effect_is_kept(state: State, command: str, programs: dict[int, Program]) -> None:
+    """Raise `NotYetSupported` if the effect of a command depends on an attribute that one of the programs lacks."""
+    changes_per_program = [set(program.changes.get(command, ())) for program in programs.values()]
+    # Before version 5 of the recipes, programs omit the changes made by helper functions, so the sets may be incomplete.
+    if state.version >= TRACKED:
+        changed_by_all = set.intersection(*changes_per_program)
+        if changed_by_all in changes_per_program:
+            # One version of the class changes nothing else. The other versions only add to its effect, and their
+            # additions may be set aside.
+            return
+    changed_by_any = set.union(*changes_per_program)
+    for name in sorted(changed_by_any):
+        if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
+            raise NotYetSupported(
+                f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
+            )
 
 
 def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_command: bool) -> Method[..., Any]:
@@ -155,46 +169,53 @@ def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_comma
     """
     methods = codec.state.methods(is_command=is_command)
     matching = [method for method in methods.values() if method.plain_name == call.name]
-    if matching and not codec.has_plain_name(matching[0]):
-        raise Rejected(
-            f"several methods are called {call.name!r} in raft_engine 0.3.0; use functools.wraps in their decorator"
-        )
     if matching:
+        if not codec.has_plain_name(matching[0]):
+            raise Rejected(
+                f"several methods are called {call.name!r} in raft_engine 0.3.0; use functools.wraps in their decorator"
+            )
         return matching[0]
     if call.name in methods:
         return methods[call.name]
-    problem = f"{codec.state.owner} has no {'command' if is_command else 'query'} {call.name!r:.100} on this member"
+    kind = "command" if is_command else "query"
+    problem = f"{codec.state.owner} has no {kind} {call.name!r:.100} on this member"
     programs = codec.state.programs.in_force(members).values()
     if any(call.name in (program.commands if is_command else program.queries) for program in programs):
         raise NotYetSupported(f"{problem}, but other members have it")
     raise Rejected(f"{problem}; {OTHER_VERSION}")
 
 
-def _made_exact(codec: Codec, what: Method[..., Any], call: Call, data: bytes, members: Collection[int]) -> ExactCall | None:
+def _made_exact(
+    codec: Codec, method: Method[..., Any], call: Call, data: bytes, members: Collection[int]
+) -> ExactCall | None:
     """Convert a plain call to the exact form, so that applying it runs no constructor.
 
     Returns:
         None if only the plain form can hold the arguments, and all members have the same interface.
     """
-    own = codec.state.program
+    own_program = codec.state.program
     programs = codec.state.programs.in_force(members).values()
-    others = [program for program in programs if program.interface_id != own.interface_id]
-    for other in others:
-        _check_fields_known(data, own, other)
+    differing_programs = [program for program in programs if program.interface_id != own_program.interface_id]
+    for other_program in differing_programs:
+        _check_fields_known(data, own_program, other_program)
+
     try:
-        typed = what.checked(call.arguments, len(data))
+        typed = method.checked(call.arguments, len(data))
     except Exception as error:
-        if others and isinstance(error, UnknownCall):
+        if differing_programs and isinstance(error, UnknownCall):  # another version may accept these arguments
             raise NotYetSupported(str(error)) from error
         raise Rejected(str(error)) from error
+
     try:
-        exact = codec.call(what, typed, is_typed=codec.state.keeps_plain_calls)
-        problem = Neutral(exact, codec.state).problem(own, is_command=True)  # a constructor may change types
+        exact = codec.call(method, typed, is_typed=codec.state.keeps_plain_calls)
+        problem = Neutral(exact, codec.state).problem(own_program, is_command=True)  # a constructor may change types
         if not problem:
             return msgspec.structs.replace(exact, wants_plain=True)
     except (TypeError, Rejected) as error:
         problem = str(error)
-    if others:
+
+    # The exact form cannot hold the arguments. The plain form is allowed only if all members have the same interface.
+    if differing_programs:
         raise NotYetSupported(f"{problem}; the call needs the same version of the class on every member")
     return None
 
@@ -204,8 +225,9 @@ def _check_fields_known(data: bytes, own: Program, other: Program) -> None:
     for name, record in other.classes.items():
         if name not in own.classes:
             continue
-        for field in record.fields.types.keys() - own.classes[name].fields.types.keys():
-            if msgspec.msgpack.encode(field) in data:
+        unknown_fields = record.fields.types.keys() - own.classes[name].fields.types.keys()
+        for field in unknown_fields:
+            if msgspec.msgpack.encode(field) in data:  # the name occurs somewhere in the call, perhaps only as a value
                 raise NotYetSupported(f"{name} has no field {field} on this member, but other members have it")
 
 
@@ -246,7 +268,8 @@ def _refuse_misfit(own_problem: str, problems: dict[int, str]) -> None:
     lacking = [node for node, problem in problems.items() if problem]
     if not (own_problem or lacking):
         return
-    if own_problem and len(lacking) == len(problems):
+    fits_no_member = len(lacking) == len(problems)
+    if own_problem and fits_no_member:
         raise NoSuchCall(f"{own_problem}; {OTHER_VERSION}")
     cause = _PREPARED if lacking == [EXPECTED] else _MIXED
     problem = own_problem or problems[lacking[0]]
@@ -254,7 +277,7 @@ def _refuse_misfit(own_problem: str, problems: dict[int, str]) -> None:
     raise NotYetSupported(f"{cause}: {problem}{where}")
 
 
-def _check_versions(state: State, what: Method[..., Any], members: Collection[int]) -> None:
+def _check_versions(state: State, method: Method[..., Any], members: Collection[int]) -> None:
     """Raise `NotYetSupported` if a member has reported a version that is too old for the command.
 
     Each member reports two versions. The version of the application's commands is stored under the member's
@@ -262,14 +285,19 @@ def _check_versions(state: State, what: Method[..., Any], members: Collection[in
     with `recipes_since`, unless the state itself (`CLUSTER`) has already reached that version.
     """
     versions = state.versions
-    if what.since == 1 and what.recipes_since <= versions.get(CLUSTER, 1):
+    if method.since == 1 and method.recipes_since <= versions.get(CLUSTER, 1):
         return
     if state.is_exact:  # once the state is exact, a member without a report is still joining
         members = [node for node in members if -node in versions]
-    if older := sorted(node for node in members if versions.get(node, 1) < what.since):
-        raise NotYetSupported(f"{what.name} needs version {what.since} on every member; not yet on {node_list(older)}")
-    older = sorted(node for node in members if versions.get(-node, 1) < what.recipes_since)
-    if older and versions.get(CLUSTER, 0) < what.recipes_since:
+    with_older_commands = sorted(node for node in members if versions.get(node, 1) < method.since)
+    if with_older_commands:
         raise NotYetSupported(
-            f"{what.name.lstrip('_')} needs a later raft_engine on every member; not yet on {node_list(older)}"
+            f"{method.name} needs version {method.since} on every member; not yet on {node_list(with_older_commands)}"
+        )
+    if versions.get(CLUSTER, 0) >= method.recipes_since:
+        return
+    with_older_recipes = sorted(node for node in members if versions.get(-node, 1) < method.recipes_since)
+    if with_older_recipes:
+        raise NotYetSupported(
+            f"{method.name.lstrip('_')} needs a later raft_engine on every member; not yet on {node_list(with_older_recipes)}"
         )

@@ -143,12 +143,13 @@ def _may_use(version: int, state: State, members: Collection[int]) -> bool:
 def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
     """Return this node's due reports on the choice between plain and exact calls ("Plain calls" in state.py)."""
     versions = state.versions
-    own_wish = RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
     if not state.keeps_plain_calls or node not in members:
         return []
     if not state.is_recorded:
         # An upgrade is under way. One member records that the cluster keeps plain calls.
         return [] if CALLS in versions else [Report(CALLS, PLAIN_VERSION)]
+    # A member's *wish* is the form of calls that it asks for. It is stored under `CALLS` plus the member's id.
+    own_wish = RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
     wishes = {own_wish if member == node else versions.get(CALLS + member) for member in members}
     if wishes == {RECORDED}:
         return [Report(CALLS, RECORDED)]  # all members ask for exact calls, so the cluster switches to them
@@ -166,6 +167,29 @@ def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
     return _may_use(RECORDED, state, members) and state.programs.of_members.get(node) != state.program.id
 
 
+def _programs_differ(state: State, members: Collection[int]) -> bool:
+    """Return whether a program in force has another interface than this node's, or lacks one of its attributes."""
+    own = state.program
+    programs = state.programs.in_force(members).values()
+    return any(other.interface_id != own.interface_id or own.missing_in(other) for other in programs)
+
+
+async def _check_may_announce(state: State, raft: ServiceRaft) -> None:
+    """If this node's version removes attributes, ask the other members whether they object.
+
+    Some of them may stay silent, but the version is not announced without the leader's answer.
+
+    Raises:
+        Refused: Some member is silent, and it is the leader or no leader is known.
+    """
+    silent = await check_removal(state, raft)
+    if not silent:
+        return
+    leader = raft.current_leader
+    if leader is None or leader in silent:
+        raise raft.no_leader("no leader has said which attributes its commands need")
+
+
 class Announcer:
     """Writes the reports, announcements and time notes of one member, on the engine's event loop."""
 
@@ -178,6 +202,7 @@ class Announcer:
         self._has_waited = False
         """Whether a call has waited for the other members' reports since the engine started."""
         self._logged: SetAside | None = None
+        """The set-aside attributes that the log was last told of, so that each change is logged once."""
         self._ready_with: object = None
         """The members, programs and versions with which this node was last found to be ready."""
 
@@ -188,7 +213,9 @@ class Announcer:
         if _reports_on_calls(state, raft.node_id, members):
             return True
         may_become_exact = not state.is_exact and state.all_know(EXACT, members)
-        return may_become_exact or (raft.node_id in members and _lacks_program(state, raft.node_id, members))
+        if may_become_exact:
+            return True
+        return raft.node_id in members and _lacks_program(state, raft.node_id, members)
 
     async def run(self, raft: ServiceRaft) -> None:
         """Write each entry when it is due, until the engine stops."""
@@ -208,13 +235,13 @@ class Announcer:
                     await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
                     continue
             except WaitTimeout:
-                continue
+                continue  # the wait has taken the place of the pause
             except Rejected:
                 logger.exception(
                     "the leader rejected the description of the replicated class that node %s sent", raft.node_id
                 )
             except RaftError:
-                pass
+                pass  # the next round tries again, unless the engine has stopped
             await asyncio.sleep(pause_s)
 
     def _log_set_aside(self, raft: ServiceRaft) -> None:
@@ -234,14 +261,10 @@ class Announcer:
         # Each round may make the next one due: the node's versions, the switch to version 3, its program.
         for _ in range(3):
             entries = await raft.read(InThread(due))
-            # If this version removes attributes, the other members are asked whether they object. Some may stay
-            # silent, but the version is not announced without the leader's answer.
-            silent = await check_removal(self._state, raft)
-            if silent and raft.current_leader in (None, *silent):
-                raise raft.no_leader("no leader has said which attributes its commands need")
+            await _check_may_announce(self._state, raft)
             for data in entries:
                 await raft.client_write(data, forward=True)
-            if not (entries and self._is_due(raft)):
+            if not entries or not self._is_due(raft):
                 return
 
     async def _do_periodic_work(self, raft: ServiceRaft, *, takes_long: bool) -> float:
@@ -253,13 +276,14 @@ class Announcer:
         Args:
             takes_long: Whether the previous check was slow, so that this one should run in a thread.
         """
+        state = self._state
 
         def check(_machine: object) -> tuple[Any, float]:
             self.forget_results()
             begun = time.thread_time()
-            return state.leases.due_note(self._leases()), time.thread_time() - begun
+            due_note = state.leases.due_note(self._leases())
+            return due_note, time.thread_time() - begun
 
-        state = self._state
         note, spent_s = await raft.look(InThread(check) if takes_long else check)
         if note is not None and state.is_recorded and raft.is_leader:
             await raft.client_write(entry_of(TIME_NOTE, note))
@@ -276,7 +300,7 @@ class Announcer:
         clock, because digests leave out the results from version 4 on.
         """
         state = self._state
-        now = self._state.leases.now()
+        now = state.leases.now()
         if state.is_recorded and now >= self._forgets_at:
             for session, serial in self._old_writes:
                 state.sessions.keep(session, serial, None)
@@ -290,26 +314,26 @@ class Announcer:
             Refused: There was no quorum in time.
             Fatal: The engine has stopped.
         """
-        facts = members_of(raft), self._state.programs, self._state.versions.copy()
-        if self._has_waited and facts == self._ready_with:
+        situation = (members_of(raft), self._state.programs, self._state.versions.copy())
+        if self._has_waited and situation == self._ready_with:  # nothing has changed since this node was last ready
             return
         # While the programs differ, each call first catches up with the log. Otherwise a node that lags
         # could miss the end of a deploy, and set aside attributes that all members have by now.
-        own = self._state.program
-        programs = self._state.programs.in_force(members_of(raft)).values()
-        is_mixed = any(other.interface_id != own.interface_id or own.missing_in(other) for other in programs)
+        is_mixed = _programs_differ(self._state, members_of(raft))
         if self._has_waited and not self._is_due(raft) and not is_mixed:
-            self._ready_with = facts
+            self._ready_with = situation
             return
+
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
         await raft.read(lambda _: None, timeout_s=timeout_s)  # catch up with the log
-        if not self._has_waited:
+        if not self._has_waited:  # only the first call waits for the other members' reports, and only briefly
             with contextlib.suppress(WaitTimeout):
                 await raft.wait(min(REPORTS_S, timeout_s)).metrics(lambda _: self._has_heard_all(raft), "all reports")
             self._has_waited = True
+        remaining_s = max(0.0, deadline - now())
         try:
-            await raft.wait(max(0.0, deadline - now())).metrics(lambda _: not self._is_due(raft), "this node's program")
+            await raft.wait(remaining_s).metrics(lambda _: not self._is_due(raft), "this node's program")
         except WaitTimeout as error:
             raise raft.no_leader(
                 "no leader recorded this node's version of the class in time; the call was not carried out"

@@ -32,13 +32,8 @@ def check_definition(cls: type, base: type) -> None:
     """
     annotations = inspect.get_annotations(cls)
     methods = {name for name, member in vars(cls).items() if isinstance(member, Method)}
-    for name in (*annotations, *methods):
-        if name in RESERVED or (name.startswith("raft_") and name != "raft_local" and hasattr(base, name)):
-            raise TypeError(f"{cls.__name__}.{name}: Replicated needs this name; choose another one")
-    for name, meaning in ENGINES_NUMBERS.items():
-        has_other_type = name in annotations and annotations[name] not in (int, "int")
-        if name in methods or has_other_type:
-            raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
+    _check_reserved_names(cls, base, (*annotations, *methods))
+    _check_engines_numbers(cls, annotations, methods)
     if "index" in annotations:
         warnings.warn(f"{cls.__name__}.index is set to {ENGINES_NUMBERS['index']} before each command", stacklevel=3)
     _check_recipes_names(cls, {*annotations, *vars(cls)})
@@ -47,19 +42,39 @@ def check_definition(cls: type, base: type) -> None:
         raise TypeError(f"{cls.__name__}.check: the engine calls this method with each write; choose another name")
 
 
+def _check_reserved_names(cls: type, base: type, names: tuple[str, ...]) -> None:
+    """Refuse the names in `RESERVED`, and those of `base` that begin with `raft_`. Only `raft_local` may be set."""
+    for name in names:
+        hides_member_of_base = name.startswith("raft_") and name != "raft_local" and hasattr(base, name)
+        if name in RESERVED or hides_member_of_base:
+            raise TypeError(f"{cls.__name__}.{name}: Replicated needs this name; choose another one")
+
+
+def _check_engines_numbers(cls: type, annotations: dict[str, Any], methods: set[str]) -> None:
+    """Refuse a command, a query or an annotation other than `int` for a name in `ENGINES_NUMBERS`."""
+    for name, meaning in ENGINES_NUMBERS.items():
+        has_other_type = name in annotations and annotations[name] not in (int, "int")
+        if name in methods or has_other_type:
+            raise TypeError(f"{cls.__name__}.{name}: Replicated sets this to {meaning}; choose another name")
+
+
 def _check_recipes_names(cls: type, names: set[str]) -> None:
     """Warn if the class reuses the name of an attribute or a command of `Shared`."""
     for base in cls.__mro__[1:]:
         if not base.__module__.startswith("raft_engine.recipes."):
             continue
-        recipe_attributes = inspect.get_annotations(base).keys() - {"raft_local", *ENGINES_NUMBERS}
-        taken = names & recipe_attributes
-        for name in names & vars(base).keys():
-            if _is_invalid_override(vars(cls).get(name), vars(base)[name]):
-                taken.add(name)
+        taken = _names_taken_from(base, cls, names)
         if taken:
             problem = "Shared needs this name, so its recipe may fail or change your data; choose another one"
             warnings.warn(f"{cls.__name__}.{min(taken)}: {problem}", stacklevel=4)
+
+
+def _names_taken_from(recipe: type, cls: type, names: set[str]) -> set[str]:
+    """Return those `names` of `cls` that are attributes of a recipe, or that override its methods with fewer parameters."""
+    recipe_attributes = inspect.get_annotations(recipe).keys() - {"raft_local", *ENGINES_NUMBERS}
+    overridden = names & vars(recipe).keys()
+    invalid_overrides = {name for name in overridden if _is_invalid_override(vars(cls).get(name), vars(recipe)[name])}
+    return (names & recipe_attributes) | invalid_overrides
 
 
 def _is_invalid_override(own: object, inherited: object) -> bool:
@@ -77,7 +92,7 @@ def declared(cls: Any) -> dict[str, Any]:
     """
     annotations = {}
     for name, annotation in get_type_hints(cls).items():
-        if name[0] == "_" or name in cls.raft_local or ClassVar in (annotation, get_origin(annotation)):
+        if name[0] == "_" or name in cls.raft_local or _is_marked(annotation, ClassVar):
             continue
         annotations[name] = _without_final(annotation)
         for mentioned in classes_in(annotations[name]):
@@ -89,8 +104,13 @@ def declared(cls: Any) -> dict[str, Any]:
     return annotations
 
 
+def _is_marked(annotation: Any, qualifier: object) -> bool:
+    """Return whether an annotation is a qualifier such as `Final`, either alone or with a type, as in `Final[int]`."""
+    return qualifier in (annotation, get_origin(annotation))
+
+
 def _without_final(annotation: Any) -> Any:
-    if Final not in (annotation, get_origin(annotation)):
+    if not _is_marked(annotation, Final):
         return annotation
     arguments = get_args(annotation)
     return arguments[0] if arguments else Any
@@ -114,16 +134,22 @@ def first_value(cls: type, name: str, annotation: Any) -> Any:
             return copy.deepcopy(getattr(cls, name))
         except TypeError as error:
             raise TypeError(f"{cls.__name__}.{name} cannot be copied: {error}; {LOCAL_HINT}") from None
+    if annotation is object:
+        return None
     try:
-        return None if annotation is object else (get_origin(annotation) or annotation)()
-    except TypeError:
+        constructor = get_origin(annotation) or annotation  # `list` for `list[int]`
+        return constructor()
+    except TypeError:  # the type needs arguments, or cannot be called
         return None
 
 
 def may_be_state(cls: Any, name: str) -> bool:
     """Return whether a name belongs neither to the engine, nor to the process, nor to a method or property."""
     belongs_to_engine = name in RESERVED or name == "index" or name.lstrip("_").startswith("raft_")
-    return not (belongs_to_engine or name in cls.raft_local or hasattr(getattr(cls, name, None), "__get__"))
+    if belongs_to_engine or name in cls.raft_local:
+        return False
+    is_descriptor = hasattr(getattr(cls, name, None), "__get__")
+    return not is_descriptor
 
 
 def describe(annotation: Any) -> str:

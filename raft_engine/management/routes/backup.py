@@ -8,6 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from raft_engine.api.backup import Backup
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
 from raft_engine.lifecycle.uploaded_backup import Part
 from raft_engine.management import schema
@@ -89,17 +90,12 @@ async def begin_stream(call: Call, body: schema.BackupRequest) -> Reply:
 
 
 async def _begin(call: Call, body: schema.BackupRequest, *, as_stream: bool) -> Reply:
-    context = call.context
-    context.check_expectation(body.expect)
-    raft = context.raft()
-    store = context.node.store
+    """Begin a backup, and reply with its description if it is ready within the request's wait."""
+    call.context.check_expectation(body.expect)
     if as_stream:
-        stream = partial(raft._stream_backup, store, stale=body.stale, skip_damaged=body.skip_damaged)  # noqa: SLF001 (not for applications)
-        kept = await context.backups.begin(lambda name: stream(backup_id=name))
-    elif body.skip_damaged:
-        raise malformed("skip_damaged needs the key-value store, and the route /v1/backup-stream")
+        kept = await _begin_streamed(call, body)
     else:
-        kept = await context.backups.begin(lambda name: raft.backup(stale=body.stale, backup_id=name))
+        kept = await _begin_whole(call, body)
     backup = await kept.ready(call.wait_s)
     if backup is None:
         return json_reply(schema.BackupReply(id=kept.id, observed=False), 202)
@@ -114,6 +110,20 @@ async def _begin(call: Call, body: schema.BackupRequest, *, as_stream: bool) -> 
         current=about.current,
     )
     return json_reply(reply)
+
+
+async def _begin_streamed(call: Call, body: schema.BackupRequest) -> KeptBackup:
+    context = call.context
+    raft = context.raft()
+    stream = partial(raft._stream_backup, context.node.store, stale=body.stale, skip_damaged=body.skip_damaged)  # noqa: SLF001 (not for applications)
+    return await context.backups.begin(lambda name: stream(backup_id=name))
+
+
+async def _begin_whole(call: Call, body: schema.BackupRequest) -> KeptBackup:
+    raft = call.context.raft()
+    if body.skip_damaged:
+        raise malformed("skip_damaged needs the key-value store, and the route /v1/backup-stream")
+    return await call.context.backups.begin(lambda name: raft.backup(stale=body.stale, backup_id=name))
 
 
 @routes.add(
@@ -133,6 +143,11 @@ async def fetch(call: Call) -> Reply:
         raise ProblemError(RefusalCode.TIMED_OUT.value, "the backup is still being created", hint=hint)
     if isinstance(backup, BackupStream):
         return await _fetch_stream(call, kept, backup)
+    return _fetch_whole(call, kept, backup)
+
+
+def _fetch_whole(call: Call, kept: KeptBackup, backup: Backup) -> Reply:
+    """Reply with a finished backup, or with the requested range of it. Its checksum is its entity tag."""
     tag = backup.sha256.encode()
     etag = (b"etag", b'"%b"' % tag)
     preconditions = read_preconditions(call.fields)
@@ -143,16 +158,12 @@ async def fetch(call: Call) -> Reply:
         return Reply(304, headers=(etag,))
     size = backup.size_bytes
     part = wanted_range(call.fields, size, tag)
-    offsets = range(size) if part is None else part
-    headers = [
-        etag,
-        (b"accept-ranges", b"bytes"),
-        _attachment(backup.description),
-        (b"content-length", b"%d" % len(offsets)),
-    ]
-    if part is not None:
-        headers.append((b"content-range", b"bytes %d-%d/%d" % (part.start, part.stop - 1, size)))
-    return Reply(200 if part is None else 206, b"", _OCTETS.encode(), tuple(headers), kept.read(offsets))
+    headers = [etag, (b"accept-ranges", b"bytes"), _attachment(backup.description)]
+    if part is None:
+        headers.append((b"content-length", b"%d" % size))
+        return Reply(200, b"", _OCTETS.encode(), tuple(headers), kept.read(range(size)))
+    headers += _range_headers(part, b"%d" % size)
+    return Reply(206, b"", _OCTETS.encode(), tuple(headers), kept.read(part))
 
 
 async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> Reply:
@@ -161,7 +172,8 @@ async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> R
     The checksum and the exact size are known only near the end of the stream. Until then, the reply to a range has
     an estimated size and no ETag.
     """
-    wanted = wanted_range(call.fields, stream.size_bytes if stream.sha256 else _ENDLESS, stream.sha256.encode())
+    size_limit = stream.size_bytes if stream.sha256 else _ENDLESS
+    wanted = wanted_range(call.fields, size_limit, stream.sha256.encode())
     try:  # read before the reply begins, so that a part that is gone can still be refused with a status
         data = await kept.part(range(1) if wanted is None else wanted)
     except PartGoneError as error:
@@ -170,14 +182,23 @@ async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> R
     if wanted is None:
         return Reply(200, b"", _OCTETS.encode(), tuple(headers), kept.read(range(_ENDLESS)))
     part = wanted[: len(data)]
-    tag = stream.sha256.encode()
+    tag = stream.sha256.encode()  # it may have become known during the read
     size = b"%d" % stream.size_bytes
-    headers += [
-        (b"etag", b'"%b"' % tag) if tag else (b"x-raft-estimated-size", size),
-        (b"content-length", b"%d" % len(part)),
-        (b"content-range", b"bytes %d-%d/%b" % (part.start, part.stop - 1, size if tag else b"*")),
-    ]
+    if tag:
+        headers.append((b"etag", b'"%b"' % tag))
+        headers += _range_headers(part, size)
+    else:
+        headers.append((b"x-raft-estimated-size", size))
+        headers += _range_headers(part, b"*")
     return Reply(206, b"", _OCTETS.encode(), tuple(headers), kept.read(part, data))
+
+
+def _range_headers(part: range, total_size: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the headers that describe a part of a backup. `total_size` is `*` if it is not known."""
+    return [
+        (b"content-length", b"%d" % len(part)),
+        (b"content-range", b"bytes %d-%d/%b" % (part.start, part.stop - 1, total_size)),
+    ]
 
 
 def _attachment(about: BackupDescription) -> tuple[bytes, bytes]:

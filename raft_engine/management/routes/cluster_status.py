@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -29,30 +29,39 @@ MEMBER_ANSWERS_WITHIN_S: Final = 2.0
 LIMITS: Final = schema.HealthLimits(LAG_MAX, QUORUM_SILENT_MS_MAX, sorted(ACCEPTED_ALARMS), sorted(STEP_ALARMS))
 
 Answer = dict[str, object] | schema.MemberError
+"""A member's status as it has sent it, or the reason why there is none."""
+
+
+class _Asked(NamedTuple):
+    """The result of asking one member for its status."""
+
+    answer: Answer
+    older_peer: PeerId | None = None
+    """The member, if it runs an earlier version that cannot send its status to another node."""
 
 
 async def encoded_status(node: NodeControl) -> bytes:
     """Return the status of this node as JSON."""
-    return msgspec.json.encode(status_body(node, metrics_of(node), await node.counts.read(node.store, node.cluster_id)))
+    metrics = metrics_of(node)
+    counts = await node.counts.read(node.store, node.cluster_id)
+    return msgspec.json.encode(status_body(node, metrics, counts))
 
 
-async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress, older: set[PeerId]) -> Answer:
-    """Return a member's status unchanged, or an error. Add a member of an earlier version to
-    `older`.
-    """
+async def _ask(node: NodeControl, node_id: NodeId, address: NodeAddress) -> _Asked:
+    """Ask a member for its status. A failure becomes the answer."""
     try:
         async with asyncio.timeout(MEMBER_ANSWERS_WITHIN_S):
             status = await node.member.ask_status(node_id, address)
-        return msgspec.json.decode(status, type=dict[str, object])
+        return _Asked(msgspec.json.decode(status, type=dict[str, object]))
     except TimeoutError:
-        return schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s")
+        return _Asked(schema.MemberError("timed_out", f"no answer from {address.raft} in {MEMBER_ANSWERS_WITHIN_S:g} s"))
     except OlderMemberError as error:
-        older.add(error.peer)
-        return schema.MemberError("older_version", f"{error}; ask the node's own endpoint: {address.management}/v1/status")
+        detail = f"{error}; ask the node's own endpoint: {address.management}/v1/status"
+        return _Asked(schema.MemberError("older_version", detail), older_peer=error.peer)
     except TransportError as error:
-        return schema.MemberError("unreachable", str(error))
+        return _Asked(schema.MemberError("unreachable", str(error)))
     except UNREADABLE as error:
-        return schema.MemberError("malformed", f"{address.raft}: {error}")
+        return _Asked(schema.MemberError("malformed", f"{address.raft}: {error}"))
 
 
 async def poll_members(node: NodeControl) -> schema.Cluster:
@@ -62,20 +71,20 @@ async def poll_members(node: NodeControl) -> schema.Cluster:
     view = status_body(node, metrics, counts)
     membership = metrics.membership.membership
     others = [node_id for node_id in sorted(membership.nodes) if node_id != node.node_id]
-    older: set[PeerId] = set()
-    answers = await asyncio.gather(*(_ask(node, node_id, membership.nodes[node_id], older) for node_id in others))
-    statuses: dict[NodeId, Answer] = dict(zip(others, answers, strict=True))
+    results = await asyncio.gather(*(_ask(node, node_id, membership.nodes[node_id]) for node_id in others))
+    answers = {node_id: result.answer for node_id, result in zip(others, results, strict=True)}
+    older_peers = {result.older_peer for result in results if result.older_peer is not None}
     if node.node_id in membership.nodes:
-        statuses[node.node_id] = msgspec.to_builtins(view, str_keys=True)
+        answers[node.node_id] = msgspec.to_builtins(view, str_keys=True)
     voters = set(membership.voter_ids())
-    quorum = worst_quorum(membership, statuses, older)
+    quorum = worst_quorum(membership, answers, older_peers)
     return schema.Cluster(
         cluster=node.cluster,
         asked=node.node_id,
         view=view,
         members={
             node_id: _member(node.tls.secured(membership.nodes[node_id]), node_id in voters, answer)
-            for node_id, answer in sorted(statuses.items())
+            for node_id, answer in sorted(answers.items())
         },
         voters=quorum.voters,
         quorum=quorum.needed,
@@ -129,8 +138,10 @@ class _Status(msgspec.Struct, frozen=True):
 
 
 def _parsed_status(answer: Answer) -> _Status | None:
+    if isinstance(answer, schema.MemberError):
+        return None
     try:
-        return None if isinstance(answer, schema.MemberError) else msgspec.convert(answer, _Status, str_keys=True)
+        return msgspec.convert(answer, _Status, str_keys=True)
     except msgspec.ValidationError:
         return None
 
@@ -157,16 +168,20 @@ def _cut_off(statuses: Iterable[_Status]) -> set[NodeId]:
     reach or finds stalled. These nodes cannot acknowledge writes.
     """
     leaders = [status for status in statuses if status.state == ServerState.LEADER.value]
-    latest = max((status.term for status in leaders), default=0)
+    latest_term = max((status.term for status in leaders), default=0)
     cut_off: set[NodeId] = set()
     for leader in leaders:
-        lost_states = {ReplicationState.REVERTED.value}
-        if leader.term == latest:
-            lost_states.add(ReplicationState.UNREACHABLE.value)
+        cut_off |= _targets_in(ReplicationState.REVERTED, leader)  # the state of a node that is fenced
+        if leader.term == latest_term:
+            cut_off |= _targets_in(ReplicationState.UNREACHABLE, leader)
             cut_off.update(leader.stalled_members)
-        targets = leader.replication or {}
-        cut_off.update(node_id for node_id, target in targets.items() if target.state in lost_states)
     return cut_off
+
+
+def _targets_in(state: ReplicationState, leader: _Status) -> set[NodeId]:
+    """Return the nodes for which a leader reports this state of replication."""
+    targets = leader.replication or {}
+    return {node_id for node_id, target in targets.items() if target.state == state.value}
 
 
 def _member(address: NodeAddress, voter: bool, answer: Answer) -> schema.Member:

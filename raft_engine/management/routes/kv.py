@@ -36,10 +36,10 @@ from raft_engine.kv.commands import (
     encode_put,
 )
 from raft_engine.kv.operator_keys import MARK, is_operators
-from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, next_deletion
+from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, Deletion, next_deletion
 from raft_engine.management import schema
 from raft_engine.management.access import Role
-from raft_engine.management.authentication import check_again
+from raft_engine.management.authentication import Caller, check_again
 from raft_engine.management.conditions import Preconditions, check_untagged, read_preconditions
 from raft_engine.management.context import Context
 from raft_engine.management.forwarded_keys import needs_leader
@@ -103,6 +103,7 @@ OPERATIONS_BODY_BYTES_MAX: Final = 8 * 1024 * 1024
 number of operations with values of usual size.
 """
 SHORT_BODY_BYTES: Final = 16 * 1024
+"""A body of POST /v1/kv up to this size is decoded at once, without waiting for its turn."""
 ROUND_BYTES: Final = 256 * 1024
 """Longer bodies are decoded up to this size per round of the event loop, which takes some
 milliseconds."""
@@ -136,7 +137,8 @@ class KeyValueRoutes:
         path = ITEM if len(scope["raw_path"]) > len(_COLLECTION_PATH) else COLLECTION
         state = state_of(scope)
         state.route = path
-        role = ROLE_OF.get(("GET" if method == "HEAD" else method, path))
+        listed_method = "GET" if method == "HEAD" else method
+        role = ROLE_OF.get((listed_method, path))
         if role is None:
             detail = f"{method} is not a method of {path}"
             raise ProblemError("method_not_allowed", detail, headers=((b"allow", ALLOWED[path]),))
@@ -147,21 +149,29 @@ class KeyValueRoutes:
             detail = "this service has its own state machine instead of the key-value store"
             raise ProblemError("not_supported", detail, hint="use the service's own interface")
         if fields.x_raft_command is not None and role >= Role.WRITE:
-            # A write that names a command of raftctl is audited, but only if its client is an operator.
-            # Otherwise an application's token could flood the audit log.
-            with suppress(ProblemError):
-                check_again(self._context.node.security, fields.authorization, Role.OPERATE, state.certificate)
-                state.change = await self._context.node.audit.begin(scope, caller, None)
+            await self._audit_if_operator(scope, fields, caller)
         if method == "PUT":
             return await self._put(scope, receive, fields)
+        if method == "DELETE" and path is ITEM:
+            return await self._delete(scope, receive, fields)
         if method == "DELETE":
-            return await (self._delete(scope, receive, fields) if path is ITEM else self._delete_prefix(scope, fields))
+            return await self._delete_prefix(scope, fields)
         if method == "POST":
             return await self._operate(scope, receive, fields)
         if path is ITEM:
             return await self._get(scope, fields)
         check_untagged(fields, method)
         return await self._list(scope)
+
+    async def _audit_if_operator(self, scope: Scope, fields: Fields, caller: Caller) -> None:
+        """Begin the audit of a write that names a command of raftctl, if its client is an operator.
+
+        Other clients are left out, because an application's token could otherwise flood the audit log.
+        """
+        state = state_of(scope)
+        with suppress(ProblemError):
+            check_again(self._context.node.security, fields.authorization, Role.OPERATE, state.certificate)
+            state.change = await self._context.node.audit.begin(scope, caller, None)
 
     # -- writing -----------------------------------------------------------------------------------
 
@@ -216,40 +226,36 @@ class KeyValueRoutes:
         query = read_query(scope["query_string"], DELETE_QUERY)
         check_untagged(fields, "DELETE")
         self._choose_forwarding(scope, query)
-        if "upto_revision" not in query or not query.keys() & {"prefix", "prefix_base64"}:
-            hint = "name the keys to delete: DELETE /v1/kv?prefix=sessions/&upto_revision=N"
-            raise malformed("prefix and upto_revision are both required", hint)
-        revision = parse_count(query["upto_revision"], "upto_revision", 0, REVISION_MAX)
-        prefix = _key_in_query(query, "prefix")
-        after = _key_in_query(query, "after")
+        prefix, after, upto_revision = _keys_to_delete(query)
         now = asyncio.get_running_loop().time
         deadline = now() + _timeout_s(query)
         await self._until_readable(query)
         limit = OPERATIONS_MAX if after else FIRST_KEYS
-        others_are_writing = False
+        had_conflict = False
         while True:
             self._context.raft()  # raises if the engine is stopped, because its store is then closed
             store = self._context.node.store
             check_absence_is_proved(store)
             next_index = store.last_applied.index + 1
-            batch = await ask(store, partial(next_deletion, store, prefix, after, revision, limit))
+            batch = await ask(store, partial(next_deletion, store, prefix, after, upto_revision, limit))
             if not batch.data:
-                break
+                return _deletion_reply(batch)
             outcome = await self._write(scope, batch.data, max(0.0, deadline - now()))
             if isinstance(outcome.result, Applied):
-                # Without other writers, the deletion is the entry `next_index`, and nothing follows it.
-                others_are_writing |= max(outcome.log_id.index, store.last_applied.index) > next_index
                 break
             # Another client has changed a key of the batch. A smaller batch is less likely to be hit again.
+            had_conflict = True
             limit = max(1, limit // 4)
-            others_are_writing = True
             if store.last_applied.index < outcome.log_id.index:  # a follower has not seen the other client's write yet
                 await self._until_readable(query)
-        has_more_batches = batch.following is not None
-        if batch.data and has_more_batches:
+
+        if batch.following is not None:
+            # Without other writers, the deletion is the entry `next_index`, and nothing follows it.
+            last_index = max(outcome.log_id.index, store.last_applied.index)
+            others_are_writing = had_conflict or last_index > next_index
             within_s = min(YIELD_S, (deadline - now()) / 2)
             await ask(store, partial(store.yield_to_writers, within_s, are_active=others_are_writing))
-        return json_reply(schema.DeletionReply(batch.deleted, batch.kept, batch.following))
+        return _deletion_reply(batch)
 
     async def _operate(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         options = self._write_options(scope)
@@ -260,7 +266,8 @@ class KeyValueRoutes:
             await self._turns.take(len(body))
         data = self._encoded(scope, body, repeat_key)
         self._apply_expectation(scope, options.expect)
-        return written_reply(await self._write(scope, data, options.timeout_s), repeat_key)
+        outcome = await self._write(scope, data, options.timeout_s)
+        return written_reply(outcome, repeat_key)
 
     def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
         """Return the entry's data for a body, after checking the role and the expectation that the body calls for.
@@ -314,9 +321,7 @@ class KeyValueRoutes:
     ) -> WriteOutcome:
         """Write if the preconditions hold.
 
-        An entry can require one revision, or that the key is absent. For any other precondition,
-        the current revision is read and checked, and the write then requires that same revision. If
-        the revision has changed meanwhile, these steps are repeated.
+        An entry can require one revision, or that the key is absent. Any other precondition needs a read first.
 
         Raises:
             ProblemError: A precondition does not hold, or the key keeps changing.
@@ -329,6 +334,23 @@ class KeyValueRoutes:
         if repeat_key is not None:
             hint = "name one revision in If-Match, or use If-None-Match: *"
             raise malformed("a request with an Idempotency-Key can have only a single condition", hint)
+        return await self._read_and_write_if(scope, key, preconditions, timeout_s, encode)
+
+    async def _read_and_write_if(
+        self,
+        scope: Scope,
+        key: bytes,
+        preconditions: Preconditions,
+        timeout_s: float,
+        encode: Callable[[Condition | None], bytes],
+    ) -> WriteOutcome:
+        """Check the preconditions against the key's current revision, and write on condition that it is unchanged.
+
+        If the revision has changed meanwhile, both steps are repeated with the new one.
+
+        Raises:
+            ProblemError: A precondition does not hold, or the key keeps changing.
+        """
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
         self._context.raft()  # raises if the engine is stopped, because its store is then closed
@@ -338,9 +360,11 @@ class KeyValueRoutes:
         revision = None if item is None else item[1]
         while now() < deadline:
             is_allowed = preconditions.allow(revision)
-            unchanged = Condition(revision=revision, absent=revision is None)
-            # The local read may be stale. So before a refusal, an entry that only checks the revision confirms it.
-            data = encode(unchanged) if is_allowed else encode_operations([Check(key, revision)])
+            if is_allowed:
+                data = encode(Condition(revision=revision, absent=revision is None))
+            else:
+                # The local read may be stale. So before a refusal, an entry that only checks the revision confirms it.
+                data = encode_operations([Check(key, revision)])
             outcome = await self._write(scope, data, deadline - now())
             if isinstance(outcome.result, ConditionFailed):
                 revision = outcome.result.revision
@@ -352,6 +376,11 @@ class KeyValueRoutes:
         raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint="try again later")
 
     async def _write(self, scope: Scope, data: bytes, timeout_s: float) -> WriteOutcome:
+        """Write through this node's engine, or through the leader if the request may be forwarded.
+
+        Raises:
+            ProblemError: The write was refused, or the time ran out.
+        """
         raft = self._context.raft()
         forwarder = self._context.node.forwarder if state_of(scope).forwards else None
         if forwarder is not None and forwarder.has_other_leader:
@@ -369,10 +398,11 @@ class KeyValueRoutes:
         return outcome
 
     async def _write_here(self, raft: Raft, data: bytes, timeout_s: float) -> WriteOutcome | Refusal | None:
+        """Return this node's answer to a write, or None if the time ran out."""
         if self._context.node.has_store:
             check_can_apply(raft, self._context.node.store, data)
             outcome = await _answered(raft, lambda done: raft.submit_write(data, done), timeout_s)
-        else:
+        else:  # the state machine is the application's, so the write is one of an operators' key
             outcome = await _answered(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
         assert isinstance(outcome, WriteOutcome | Refusal | None), outcome
         return outcome
@@ -461,6 +491,27 @@ class _WriteOptions(NamedTuple):
 
     timeout_s: float
     expect: schema.ExpectBody | None
+
+
+class _KeysToDelete(NamedTuple):
+    """The keys that have `prefix`, come after the key `after`, and were last written at `upto_revision` or before."""
+
+    prefix: bytes
+    after: bytes
+    upto_revision: int
+
+
+def _keys_to_delete(query: dict[str, bytes]) -> _KeysToDelete:
+    has_prefix = "prefix" in query or "prefix_base64" in query
+    if "upto_revision" not in query or not has_prefix:
+        hint = "name the keys to delete: DELETE /v1/kv?prefix=sessions/&upto_revision=N"
+        raise malformed("prefix and upto_revision are both required", hint)
+    upto_revision = parse_count(query["upto_revision"], "upto_revision", 0, REVISION_MAX)
+    return _KeysToDelete(_key_in_query(query, "prefix"), _key_in_query(query, "after"), upto_revision)
+
+
+def _deletion_reply(batch: Deletion) -> Reply:
+    return json_reply(schema.DeletionReply(batch.deleted, batch.kept, batch.following))
 
 
 def _timeout_s(query: dict[str, bytes]) -> float:

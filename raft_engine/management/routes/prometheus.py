@@ -34,8 +34,10 @@ from raft_engine.types.messages import (
 from raft_engine.types.metrics import ServerState
 
 if TYPE_CHECKING:
+    from raft_engine.common.certificates import Certificate
     from raft_engine.kv.store import KeyValueStore
     from raft_engine.management.context import Context
+    from raft_engine.management.control import NodeControl
     from raft_engine.management.store_reads import Counts
     from raft_engine.transport.credentials import LoadedTls, NodeTls
     from raft_engine.types.comparison import Comparison
@@ -43,6 +45,7 @@ if TYPE_CHECKING:
     from raft_engine.types.metrics import RaftMetrics
 
 Sample = tuple[Mapping[str, object], float]
+"""The labels and the value of one line."""
 
 
 class _Page:
@@ -76,26 +79,15 @@ def exposition(context: Context, counts: Counts) -> str:
     """Return all metrics as text."""
     node = context.node
     metrics = metrics_of(node)
-    membership = metrics.membership.membership
     page = _Page()
-    info = {"cluster": node.cluster, "node_id": node.node_id, "incarnation": node.incarnation, "version": node.version}
-    page.gauges("raft_node_info", "Name, id and version of the node, as labels.", [(info, 1)])
-    states = [({"state": s.value}, s is metrics.state) for s in ServerState]
-    page.gauges("raft_state", "1 for the current state.", states)
-    page.gauge("raft_term", "Current term.", metrics.term)
-    page.gauge("raft_leader_id", "Id of the known leader, or 0.", metrics.leader or NOBODY)
-    page.gauge("raft_fatal", "1 if the engine failed.", (node.fatal or metrics.fatal) is not None)
+    _identity_and_role(node, metrics, page)
     _service(metrics, node.comparison, page)
-    for pointer in ("last_log", "committed", "applied", "snapshot", "purged"):
-        index = getattr(metrics, pointer).index
-        page.gauge(f"raft_{pointer}_index", f"Index of the last {pointer.removeprefix('last_')} entry.", index)
+    _log_positions(metrics, page)
     page.gauge("raft_boot_count", "Times the node has started on this data directory.", node.boot_count)
+    membership = metrics.membership.membership
     page.gauge("raft_voters", "Voters of the effective membership.", len(membership.voter_ids()))
     page.gauge("raft_learners", "Learners of the effective membership.", len(membership.learners))
-    page.gauge("raft_data_free_bytes", "Free space of the data directory's file system.", counts.free_bytes)
-    page.gauge("process_open_fds", "Open files and sockets of this process.", open_descriptors())
-    text = "The limit of open files. Clients are refused before the node itself runs out of files."
-    page.gauge("process_max_fds", text, descriptors_max())
+    _resources(counts, page)
     _store(node.store, counts, page)
     _consensus(metrics, page)
     if node.raft is not None:
@@ -104,22 +96,59 @@ def exposition(context: Context, counts: Counts) -> str:
         age_s = metrics.last_quorum_acked_ms_ago / 1000
         page.gauge("raft_quorum_acked_seconds_ago", "Time since the leader had contact with a quorum.", age_s)
     _members(metrics, page)
-    alarms = {(alarm.code, alarm.node or NOBODY) for alarm in (*node.alarms, *metrics.alarms)}
-    raised = [({"code": code, "node": who}, 1) for code, who in sorted(alarms)]
-    page.gauges("raft_alarm", "1 for each alarm that is raised.", raised)
+    _alarms(node, metrics, page)
     _set_aside(node.set_aside, page)
+    _dropped_lines(node, page)
+    if node.tls.loaded is not None:
+        _tls(node.tls, node.tls.loaded, membership.nodes, page)
+    _http_replies(context, page)
+    return "\n".join(page.lines) + "\n"
+
+
+def _identity_and_role(node: NodeControl, metrics: RaftMetrics, page: _Page) -> None:
+    info = {"cluster": node.cluster, "node_id": node.node_id, "incarnation": node.incarnation, "version": node.version}
+    page.gauges("raft_node_info", "Name, id and version of the node, as labels.", [(info, 1)])
+    states = [({"state": state.value}, state is metrics.state) for state in ServerState]
+    page.gauges("raft_state", "1 for the current state.", states)
+    page.gauge("raft_term", "Current term.", metrics.term)
+    page.gauge("raft_leader_id", "Id of the known leader, or 0.", metrics.leader or NOBODY)
+    page.gauge("raft_fatal", "1 if the engine failed.", (node.fatal or metrics.fatal) is not None)
+
+
+def _log_positions(metrics: RaftMetrics, page: _Page) -> None:
+    page.gauge("raft_last_log_index", "Index of the last log entry.", metrics.last_log.index)
+    page.gauge("raft_committed_index", "Index of the last committed entry.", metrics.committed.index)
+    page.gauge("raft_applied_index", "Index of the last applied entry.", metrics.applied.index)
+    page.gauge("raft_snapshot_index", "Index of the last snapshot entry.", metrics.snapshot.index)
+    page.gauge("raft_purged_index", "Index of the last purged entry.", metrics.purged.index)
+
+
+def _resources(counts: Counts, page: _Page) -> None:
+    page.gauge("raft_data_free_bytes", "Free space of the data directory's file system.", counts.free_bytes)
+    page.gauge("process_open_fds", "Open files and sockets of this process.", open_descriptors())
+    text = "The limit of open files. Clients are refused before the node itself runs out of files."
+    page.gauge("process_max_fds", text, descriptors_max())
+
+
+def _alarms(node: NodeControl, metrics: RaftMetrics, page: _Page) -> None:
+    alarms = {(alarm.code, alarm.node or NOBODY) for alarm in (*node.alarms, *metrics.alarms)}
+    raised = [({"code": code, "node": node_id}, 1) for code, node_id in sorted(alarms)]
+    page.gauges("raft_alarm", "1 for each alarm that is raised.", raised)
+
+
+def _dropped_lines(node: NodeControl, page: _Page) -> None:
     writer = log_writer()
     dropped = [({"log": "stderr"}, writer.dropped if writer else 0), ({"log": "audit"}, node.audit.dropped)]
     text = "Lines that are missing on standard error (`stderr`) or in the audit file (`audit`)."
     page.counters("raft_log_lines_dropped_total", text, dropped)
-    if node.tls.loaded is not None:
-        _tls(node.tls, node.tls.loaded, membership.nodes, page)
+
+
+def _http_replies(context: Context, page: _Page) -> None:
     replies = [
         ({"method": method, "route": route, "status": status}, count)
         for (method, route, status), count in sorted(context.requests.items())
     ]
     page.counters("raft_http_requests_total", "Replies sent, by method, route and status.", replies)
-    return "\n".join(page.lines) + "\n"
 
 
 def _set_aside(aside: SetAside | None, page: _Page) -> None:
@@ -187,16 +216,7 @@ def _service(metrics: RaftMetrics, compared: Comparison | None, page: _Page) -> 
 
 def _tls(tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], page: _Page) -> None:
     """Add the dates of the certificates, and the failed handshakes."""
-    path = loaded.own.path(time.time())
-    # Two intermediates with the same subject would have the same labels, so only the one that expires first is kept.
-    latest_first = sorted(path.intermediates, key=lambda one: -one.not_after)
-    intermediates = {one.subject: one for one in latest_first}
-    labelled = [(_certificate_labels("own", path.own.subject), path.own)]
-    labelled += [(_certificate_labels("intermediate", one.subject), one) for one in intermediates.values()]
-    if path.authority is not None:
-        labelled.append((_certificate_labels("ca", path.authority.subject), path.authority))
-    for node_id, one in tls.certificates_of(members).items():
-        labelled.append((_certificate_labels("peer", one.subject, node_id), one))
+    labelled = _certificates_in_use(tls, loaded, members)
     text = "When a certificate in use expires, as a Unix time. `which`: own, intermediate, ca or peer."
     page.gauges("raft_tls_not_after_seconds", text, [(labels, one.not_after) for labels, one in labelled])
     text = "When a certificate should be renewed: 30 days before expiry or at 75% of its lifetime, whichever is later."
@@ -208,6 +228,26 @@ def _tls(tls: NodeTls, loaded: LoadedTls, members: Container[NodeId], page: _Pag
     page.gauges("raft_tls_trusted_not_after_seconds", "When each CA in tls.ca expires, in use or not.", trusted)
     refused = [({"port": port, "reason": reason}, count) for (port, reason), count in sorted(tls.refused.items())]
     page.counters("raft_tls_refused_total", "Failed TLS handshakes.", refused)
+
+
+def _certificates_in_use(
+    tls: NodeTls, loaded: LoadedTls, members: Container[NodeId]
+) -> list[tuple[dict[str, object], Certificate]]:
+    """Return the labels and the certificate for this node, its intermediates, its CA, and each member that has shown one."""
+    trust_path = loaded.own.path(time.time())
+    labelled = [(_certificate_labels("own", trust_path.own.subject), trust_path.own)]
+
+    # Two intermediates with the same subject would have the same labels. The one that expires first comes last
+    # in this order, so it replaces the other in the dict.
+    latest_first = sorted(trust_path.intermediates, key=lambda one: -one.not_after)
+    by_subject = {one.subject: one for one in latest_first}
+    labelled += [(_certificate_labels("intermediate", subject), one) for subject, one in by_subject.items()]
+
+    if trust_path.authority is not None:
+        labelled.append((_certificate_labels("ca", trust_path.authority.subject), trust_path.authority))
+    for node_id, certificate in tls.certificates_of(members).items():
+        labelled.append((_certificate_labels("peer", certificate.subject, node_id), certificate))
+    return labelled
 
 
 def _certificate_labels(which: str, subject: str, node_id: NodeId = NOBODY) -> dict[str, object]:
@@ -242,10 +282,12 @@ def _counters(counters: Counters, page: _Page) -> None:
     counter("applied_entries", "Entries applied.", counters.applied_entries)
     counter("snapshot_sent_bytes", "Bytes of snapshots sent.", counters.snapshot_bytes_sent)
     page.histogram("raft_log_sync_duration_seconds", "Time to write and sync one batch of the log.", counters.log_syncs)
-    sent = sorted((name, counters.messages.get(kind, 0)) for kind, name in _MESSAGES.items())
-    page.counters("raft_messages_sent_total", "Sent messages that carried no entries.", [({"kind": k}, n) for k, n in sent])
-    reports = sorted((dict.fromkeys(_EVENTS, 0) | counters.reports).items())
-    page.counters("raft_reports_total", "Events of the engine, as in its log.", [({"event": e}, n) for e, n in reports])
+    sent_by_kind = {kind: counters.messages.get(message_type, 0) for message_type, kind in _MESSAGES.items()}
+    sent = [({"kind": kind}, count) for kind, count in sorted(sent_by_kind.items())]
+    page.counters("raft_messages_sent_total", "Sent messages that carried no entries.", sent)
+    reports_by_event = dict.fromkeys(_EVENTS, 0) | counters.reports
+    reports = [({"event": event}, count) for event, count in sorted(reports_by_event.items())]
+    page.counters("raft_reports_total", "Events of the engine, as in its log.", reports)
 
 
 _EVENTS = (
