@@ -6,7 +6,7 @@ import itertools
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Annotated, NamedTuple
@@ -48,7 +48,8 @@ def complete_roles(incomplete: str) -> list[str]:
 def complete_tokens(ctx: typer.Context, incomplete: str) -> list[str]:
     """Return the names in the tokens file, or its ids if no name fits."""
     try:
-        clients = choose_folder(Settings(Flags(context=typed_option(ctx, "context"))), ctx.params.get("directory")).tokens()
+        settings = Settings(Flags(context=typed_option(ctx, "context")))
+        clients = choose_folder(settings, ctx.params.get("directory")).tokens()
     except CtlError:
         return []
     names = {line.name for line in clients if line.name.startswith(incomplete)}
@@ -73,31 +74,41 @@ def create(
     created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory, may_be_absent=True)
-    is_added = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
+    # A directory that is neither named nor in use does not get a tokens file.
+    adds_line = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
     is_piped = str(to) == STANDARD_INPUT
     if is_piped and sys.stdout.isatty():
         raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
     secret = created.secret.encode() + b"\n"
-    with folder.together() if is_added else nullcontext():
+    with folder.together() if adds_line else nullcontext():
         if not is_piped:
             again = Command("token create", role, name, to=_free_name(path, name), dir=directory)
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
-        if is_added:
+        if adds_line:
             folder.change_tokens(add=[created.line])
     if session.flags.dry_run:
-        text = f"would write a token to {path}"
-        if is_added:
-            text += f", and its hash to {folder.tokens_file}"
-        session.output.show("plan", {"file": str(path)}, [text], names=[path])
+        _show_plan_of_token(session, path, folder.tokens_file if adds_line else None)
         return
     if is_piped:
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)
     else:
         _show_token(session, created.line, path)
-    if is_added:
+    _tell_how_to_deliver(session, folder, created.line, is_in_tokens_file=adds_line)
+
+
+def _show_plan_of_token(session: Session, path: Path, tokens_file: Path | None) -> None:
+    text = f"would write a token to {path}"
+    if tokens_file is not None:
+        text += f", and its hash to {tokens_file}"
+    session.output.show("plan", {"file": str(path)}, [text], names=[path])
+
+
+def _tell_how_to_deliver(session: Session, folder: CertificateFolder, line: TokenLine, *, is_in_tokens_file: bool) -> None:
+    """Say how the line of a new token reaches the nodes."""
+    if is_in_tokens_file:
         tell_of_tokens(session, folder)
-        tell_of_others(session, folder, created.line.name, created.line.id)
+        tell_of_others(session, folder, line.name, line.id)
     else:
         session.output.note(f"there is no {folder.tokens_file} here, so add the line to the tokens file on each node")
         session.output.note("If the cluster has its certificates elsewhere, create a token with --dir instead.")
@@ -143,15 +154,22 @@ def list_tokens(session: Session, directory: CertDirOption = None) -> None:
     """
     names_cluster = session.flags.context or session.flags.endpoint
     if directory is None and (names_cluster or not Path(FOLDER, TOKENS_FILE).exists()):
-        own: list[TokenLine] = []
-        expiries: dict[str | None, str] = {}
-        with suppress(CtlError):  # the local copy only adds the ids and the dates
-            own, expiries = _local_copy(folder_at(session, directory))
-        _show_tokens(session, _of_nodes(session, own), expiries, with_nodes=True)
-        return
-    folder = folder_at(session, directory)
-    own, expiries = _local_copy(folder)
-    _show_tokens(session, [(_row(line), []) for line in own], expiries, with_nodes=False)
+        _list_from_nodes(session)
+    else:
+        _list_from_file(session, folder_at(session, directory))
+
+
+def _list_from_nodes(session: Session) -> None:
+    local_lines: list[TokenLine] = []
+    expiries: dict[str | None, str] = {}
+    with suppress(CtlError):  # the local copy only adds the ids and the dates
+        local_lines, expiries = _local_copy(folder_at(session, None))
+    _show_tokens(session, _of_nodes(session, local_lines), expiries, with_nodes=True)
+
+
+def _list_from_file(session: Session, folder: CertificateFolder) -> None:
+    lines, expiries = _local_copy(folder)
+    _show_tokens(session, [(_row(line), []) for line in lines], expiries, with_nodes=False)
     session.output.note(
         Advice(f"this list is from {folder.tokens_file}; to check that the nodes have that file", Command("doctor"))
     )
@@ -202,15 +220,15 @@ def _kind_of(credential: _Row) -> str:
     return f"certificate {owner}" if has_id(credential.certificate) else f"any certificate {owner}"
 
 
-def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
-    """Return each credential with the nodes that admit it. `own` has the lines of the local tokens file.
+def _of_nodes(session: Session, local_lines: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
+    """Return each credential with the nodes that admit it.
 
-    Nodes do not report the ids of tokens. But a node answers a request with the tag of `own` only if it has the
-    same lines. The rows of such a node are therefore made from `own`, and have ids.
+    Nodes do not report the ids of tokens. So raftctl also sends each node a tag of the local tokens file, which the
+    node accepts only if it has the same lines. The rows of such a node are made from `local_lines`, and have ids.
     """
     nodes = [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
     answers = session.client.settings(nodes)
-    answers_to_tag = session.client.settings(nodes, tag_of(own)) if own else {}
+    answers_to_tag = session.client.settings(nodes, tag_of(local_lines)) if local_lines else {}
     nodes_by_row: dict[tuple[_Row, int], list[int]] = {}
     for node, answer in answers.items():
         if not isinstance(answer, NodeSettings):
@@ -219,7 +237,7 @@ def _of_nodes(session: Session, own: Sequence[TokenLine]) -> list[tuple[_Row, li
             continue
         has_our_file = isinstance(answers_to_tag.get(node), NodeSettings)
         reported = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
-        for numbered_row in _numbered_rows(own if has_our_file else reported):
+        for numbered_row in _numbered_rows(local_lines if has_our_file else reported):
             nodes_by_row.setdefault(numbered_row, []).append(node)
     return [(row, admitting) for (row, _number), admitting in nodes_by_row.items()]
 
@@ -254,19 +272,29 @@ def revoke(
         lines = folder.tokens(must_exist=True)
         names = [_without_secret(name, lines) for name in names]
         revoked = _named_lines(folder, lines, names)
-        left = [line for line in lines if line not in revoked]
-        rules = list(_rules_to_revoke(folder, names, revoked, left))
+        remaining = [line for line in lines if line not in revoked]
+        rules = _rules_to_revoke(folder, names, revoked, remaining)
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
         # `folder_at` has checked --confirm.
         plan = Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
         if not approve(session, plan):
             return
         folder.change_tokens(revoke=revoked)
+    _show_revoked(session, folder, names, revoked)
+    _warn_of_consequences(session, revoked)
+    tell_of_tokens(session, folder)
+
+
+def _show_revoked(session: Session, folder: CertificateFolder, names: Sequence[str], revoked: Sequence[TokenLine]) -> None:
     items = [{"id": line.id, "name": line.name, "role": line.role} for line in revoked]
     cluster = cluster_of(folder, session.settings)
     where = f" from cluster {printable(cluster)}" if cluster else ""
     view = [f"removed{where}: {printable(line.name)} ({line.role}), id {line.id}" for line in revoked]
     session.output.show("tokens", {"cluster": cluster or None, "items": items}, view, items=items, names=names)
+
+
+def _warn_of_consequences(session: Session, revoked: Sequence[TokenLine]) -> None:
+    """Warn if the caller has revoked their own credential, and name each line that would undo the revocation."""
     if _has_own_credential(session.settings, revoked):
         session.output.warn(
             "you have revoked your own credential; give your context another one before the nodes get the file"
@@ -276,7 +304,6 @@ def revoke(
             session.output.note(
                 f"Never write cert:{line.host} into the file again: that line would admit the revoked certificate."
             )
-    tell_of_tokens(session, folder)
 
 
 def _named_lines(folder: CertificateFolder, lines: Sequence[TokenLine], names: Sequence[str]) -> list[TokenLine]:
@@ -313,22 +340,39 @@ def _has_own_credential(settings: Settings, lines: Sequence[TokenLine]) -> bool:
 
 
 def _rules_to_revoke(
-    folder: CertificateFolder, names: list[str], revoked: list[TokenLine], left: list[TokenLine]
-) -> Iterator[Finding]:
-    # A line that names only the owner admits any certificate of that owner, including a revoked one.
-    owners = {owner_of(one.host) for one in revoked if one.host}
-    by_name = [line for line in left if line.host in owners]
-    measured = f"the line `{by_name[0]}` would still admit the certificate" if by_name else "no other line admits them"
-    revoke_all = folder.command(Command("token revoke", *names, *(line.id for line in by_name)))
-    yield finding("takes-effect", not by_name, measured, "no other line that admits the same certificate", hint=revoke_all)
+    folder: CertificateFolder, names: list[str], revoked: list[TokenLine], remaining: list[TokenLine]
+) -> list[Finding]:
+    takes_effect = _takes_effect(folder, names, revoked, remaining)
+    create_admin = Advice("first run", folder.command(Command("token create", "admin", NAME)))
+    return [takes_effect, _token_left(remaining, create_admin), _admin_left(revoked, remaining, create_admin)]
 
-    hint = Advice("first run", folder.command(Command("token create", "admin", NAME)))
-    wanted = "at least one credential, because nodes ignore an empty tokens file"
-    yield finding("token-left", bool(left), f"{counted(len(left), 'credential')} would be left", wanted, hint=hint)
 
-    measured = "an admin is left" if has_admin(left) else "no admin would be left"
-    wanted = "an admin, who can change members and rebuild nodes"
-    yield finding("admin-left", has_admin(left) or not has_admin(revoked), measured, wanted, hint=hint, overridable=True)
+def _takes_effect(
+    folder: CertificateFolder, names: list[str], revoked: list[TokenLine], remaining: list[TokenLine]
+) -> Finding:
+    """Return the rule that no remaining line admits a revoked certificate.
+
+    A line that names only the owner would, because it admits any certificate of that owner.
+    """
+    owners = {owner_of(line.host) for line in revoked if line.host}
+    admitting = [line for line in remaining if line.host in owners]
+    measured = f"the line `{admitting[0]}` would still admit the certificate" if admitting else "no other line admits them"
+    revoke_all = folder.command(Command("token revoke", *names, *(line.id for line in admitting)))
+    required = "no other line that admits the same certificate"
+    return finding("takes-effect", not admitting, measured, required, hint=revoke_all)
+
+
+def _token_left(remaining: list[TokenLine], hint: Advice) -> Finding:
+    measured = f"{counted(len(remaining), 'credential')} would be left"
+    required = "at least one credential, because nodes ignore an empty tokens file"
+    return finding("token-left", bool(remaining), measured, required, hint=hint)
+
+
+def _admin_left(revoked: list[TokenLine], remaining: list[TokenLine], hint: Advice) -> Finding:
+    measured = "an admin is left" if has_admin(remaining) else "no admin would be left"
+    required = "an admin, who can change members and rebuild nodes"
+    revokes_last_admin = has_admin(revoked) and not has_admin(remaining)
+    return finding("admin-left", not revokes_last_admin, measured, required, hint=hint, overridable=True)
 
 
 def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
@@ -336,7 +380,10 @@ def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
 
     An owner's name or an id stays as it is. An unknown word that looks like a token is shortened.
     """
-    if not name.isprintable() or any(owner_name(name) in {owner_name(line.name), line.id} for line in lines):
+    if not name.isprintable():
+        return name
+    is_owner_or_id = any(owner_name(name) in {owner_name(line.name), line.id} for line in lines)
+    if is_owner_or_id:
         return name
     secret = name
     with suppress(CtlError, OSError):
@@ -344,5 +391,5 @@ def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
     for line in lines:
         if line.digest == digest_of(secret):
             return line.id
-    looks_like_token = re.fullmatch(r"[\w-]{43}", name) is not None
+    looks_like_token = re.fullmatch(r"[\w-]{43}", name) is not None  # 32 bytes in URL-safe base64
     return f"{name[:4]}…" if looks_like_token else name

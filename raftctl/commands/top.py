@@ -23,7 +23,7 @@ from raftctl.views.cluster import run_lines
 from raftctl.views.dashboard import Screen, lines, plain_line
 from raftctl.views.samples import Sample, Sampler
 
-_HAPPENED_MAX = 200
+_EVENTS_MAX = 200
 
 
 @timeout_means(None)
@@ -40,32 +40,44 @@ def top(
     every_s = max(0.05, parse_duration(interval, "--interval"))
     on_screen = sys.stdout.isatty() and session.output.for_people and os.environ.get("TERM") != "dumb"
     sampler = Sampler()
-    happened: deque[str] = deque(maxlen=_HAPPENED_MAX)
-    polls = 0
+    recent_events: deque[str] = deque(maxlen=_EVENTS_MAX)
+    poll_count = 0
     try:
         with Screen(color=session.output.colors_stdout) if on_screen else nullcontext() as screen:
             while True:
                 begun = time.monotonic()
                 observed = session.client.observe()
                 sample = sampler.take(begun, observed)
-                happened.extend(f"{time.strftime('%H:%M:%S')}  {text}" for text in sample.changes)
-                _show(session, screen, observed, sample, sampler, happened)
-                polls += 1
-                if polls == count and not observed.statuses:
-                    raise no_answer_error(observed)
-                if polls == count:
+                recent_events.extend(f"{time.strftime('%H:%M:%S')}  {text}" for text in sample.changes)
+                _show(session, screen, observed, sample, sampler, recent_events)
+                poll_count += 1
+                if poll_count == count:
+                    if not observed.statuses:
+                        raise no_answer_error(observed)
                     return
-                left_s = max(0.0, every_s - (time.monotonic() - begun))
-                if screen is None:
-                    time.sleep(left_s)
-                elif screen.wait(left_s):
+                elapsed_s = time.monotonic() - begun
+                has_quit = _pause(screen, max(0.0, every_s - elapsed_s))
+                if has_quit:
                     return
     except KeyboardInterrupt:
         session.exit_code = ExitCode.INTERRUPTED
 
 
+def _pause(screen: Screen | None, seconds: float) -> bool:
+    """Wait for the next sample, and return whether the user has quit meanwhile. Only a screen reads keys."""
+    if screen is None:
+        time.sleep(seconds)
+        return False
+    return screen.wait(seconds)
+
+
 def _show(
-    session: Session, screen: Screen | None, observed: Observation, sample: Sample, sampler: Sampler, happened: deque[str]
+    session: Session,
+    screen: Screen | None,
+    observed: Observation,
+    sample: Sample,
+    sampler: Sampler,
+    recent_events: deque[str],
 ) -> None:
     output = session.output
     run = current_run(session, observed)
@@ -77,5 +89,7 @@ def _show(
         output.show_one_of_many("top", data, f"{time.strftime('%H:%M:%S')}  {line}", name=sample.condition)
         return
     size = os.get_terminal_size(sys.stdout.fileno())
-    unicode = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
-    screen.draw(lines(sample, sampler, list(happened), width=size.columns, height=size.lines, unicode=unicode, runs=runs))
+    is_utf8 = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
+    screen.draw(
+        lines(sample, sampler, list(recent_events), width=size.columns, height=size.lines, unicode=is_utf8, runs=runs)
+    )

@@ -46,10 +46,15 @@ def elect(
     If the cluster has a working leader, raftctl asks whether to replace it. In scripts or with --yes, pass
     --force to replace the leader.
     """
-    campaigns_at_once = pre_vote is False  # None means that neither --pre-vote nor --no-pre-vote was given
     if session.settings.engine is Engine.ETCD:
-        _elect_on_etcd(session, node, force=force, campaigns_at_once=campaigns_at_once)
-        return
+        _elect_on_etcd(session, node, force=force, campaigns_at_once=pre_vote is False)
+    else:
+        _elect_on_raft(session, node, force=force, pre_vote=pre_vote)
+
+
+def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
+    """Carry out `elect` on raft_engine. `pre_vote` is None if neither --pre-vote nor --no-pre-vote was given."""
+    campaigns_at_once = pre_vote is False
     observed = session.observe(full_timeout_for=[node] if node else ())
     offers_to_replace = not pre_vote and observed.leader is not None and is_interactive(session.settings)
     replaces = force or offers_to_replace
@@ -61,7 +66,8 @@ def elect(
     # An election that replaces the leader begins with a handover instead of a pre-vote. --no-pre-vote skips both.
     uses_pre_vote = not replaces and not campaigns_at_once
     plan = partial(election.elect, session, node=chosen, pre_vote=uses_pre_vote, hands_over=not campaigns_at_once)
-    perform(session, [settled_plan(session, partial(session.observe, full_timeout_for=[chosen]), plan, first=observed)])
+    observe_again = partial(session.observe, full_timeout_for=[chosen])
+    perform(session, [settled_plan(session, observe_again, plan, first=observed)])
 
 
 def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns_at_once: bool) -> None:
@@ -79,7 +85,7 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns
     replaces = force or is_interactive(session.settings)
     if node is None and not replaces and not session.explains:
         # Scripts of earlier releases fall back to `transfer-leader` on this refusal. A success would make them skip it.
-        hint = Advice("to transfer leadership instead", _again(session, Command("trigger elect", force=True)))
+        hint = Advice("to transfer leadership instead", _with_dry_run(session, Command("trigger elect", force=True)))
         raise CtlError("not_supported", f"{etcd_election.NO_SUCH_CALL}, and the cluster has a leader", hint=hint)
     chosen = node or _candidate(observed, replaces=replaces)
     if observed.leads(chosen):
@@ -91,7 +97,7 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns
 def _warn_of_leading(session: Session, observed: Observation, leader: int) -> None:
     hint = Advice()
     if others := observed.up_without(leader):
-        hint = Advice("to elect another voter", _again(session, Command("trigger elect", node=others[0], force=True)))
+        hint = Advice("to elect another voter", _with_dry_run(session, Command("trigger elect", node=others[0], force=True)))
     session.output.warn(f"node {leader} is already the leader, so no election is started", hint)
 
 
@@ -102,7 +108,7 @@ def heartbeat(session: Session) -> None:
 
 def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = False) -> None:
     """Take a snapshot of everything applied so far."""
-    observed, chosen = _chosen(session, node, everywhere=everywhere)
+    observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
     actions = [triggers.snapshot(session, observed, one) for one in chosen]
     if everywhere:
         _perform_on_all(session, observed, actions, Command("trigger snapshot"))
@@ -139,12 +145,12 @@ def purge_log(
     upto, node = _limit_and_node(session, word, upto, node, example)
     index = None if upto == "snapshot" else int(upto)
     offers_snapshot = is_interactive(session.settings)
-    observed, chosen = _chosen(session, node, everywhere=everywhere)
-    later = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
+    observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
+    for_skipped_node = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
     plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers_snapshot)
     actions = [plan(session, observed, one, index) for one in chosen]
     if everywhere:
-        _perform_on_all(session, observed, actions, later, strict=strict)
+        _perform_on_all(session, observed, actions, for_skipped_node, strict=strict)
     else:
         perform(session, actions)
     if sys.stderr.isatty() and not session.flags.dry_run:
@@ -156,21 +162,30 @@ def _limit_and_node(
 ) -> tuple[str, int | None]:
     """Return the values of `--upto` and `--node`. A bare word is the limit, or the node if `--upto` is given too."""
     if upto is None:
-        if session.settings.engine is Engine.ETCD:
-            raise CtlError("not_supported", "purge-log does not work on etcd", hint=instead_on_etcd("purge-log"))
-        hint = Advice("give the index of the last entry to delete", "or", _again(session, example))
-        if word is None:
-            raise usage("missing option --upto", hint)
-        try:
-            return _upto(word), node
-        except ValueError as error:
-            raise usage(f"invalid index: {error}", hint) from error
+        return _word_as_limit(session, word, example), node
     if word is None:
         return upto, node
     named = session.node_id(word)
     if node not in {None, named}:
         raise usage("the node is named twice", "give it either as NODE or with --node")
     return upto, named
+
+
+def _word_as_limit(session: Session, word: str | None, example: Command) -> str:
+    """Return the limit of a purge without `--upto`.
+
+    Raises:
+        CtlError: `usage` if the word is missing or no limit; `not_supported` on etcd, where no limit would help.
+    """
+    if session.settings.engine is Engine.ETCD:
+        raise CtlError("not_supported", "purge-log does not work on etcd", hint=instead_on_etcd("purge-log"))
+    hint = Advice("give the index of the last entry to delete", "or", _with_dry_run(session, example))
+    if word is None:
+        raise usage("missing option --upto", hint)
+    try:
+        return _upto(word)
+    except ValueError as error:
+        raise usage(f"invalid index: {error}", hint) from error
 
 
 def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default: bool) -> None:
@@ -204,7 +219,7 @@ def allow_next_revert(
     perform(session, [triggers.allow_next_revert(session, observed, to, allow=allow, ttl_s=ttl_s)])
 
 
-def _again(session: Session, command: Command) -> Command:
+def _with_dry_run(session: Session, command: Command) -> Command:
     """Return a variant of the typed command for a hint. The variant of a dry run is a dry run too."""
     return command.with_options(dry_run=session.flags.dry_run)
 
@@ -214,15 +229,19 @@ def _perform_on_all(
 ) -> None:
     """Carry out the actions on the nodes that are fit for them, and report the other members as skipped.
 
-    A node that is not up is skipped if a rule refuses its action. If a rule refuses the action of a node that is up,
-    the whole command is refused, because the operator can follow the rule's hint at once. With `strict`, or if no
-    node would be left, every refusal ends the command. `later` is the command to suggest for a skipped node.
+    If a rule refuses the action of a node, the result depends on the node:
+
+    - A node that is not up is skipped, unless `strict` is set or no node would be left.
+    - Otherwise the whole command is refused. For a node that is up, the operator can follow the rule's hint at once.
+
+    `later` is the command to suggest for a skipped node.
     """
-    later = _again(session, later)
+    later = _with_dry_run(session, later)
     chosen = {one.node for one in actions}
     left_out = [one for one in triggers.left_out(observed, later) if one.node not in chosen]
     refused = _refusals_of_absent(observed, actions)
-    if not strict and len(refused) < len(actions):
+    is_any_action_left = len(refused) < len(actions)
+    if not strict and is_any_action_left:
         actions = [one for one in actions if one.node not in refused]
         members = observed.membership.members
         left_out += [LeftOut(node, refused[node], later.with_options(node=node)) for node in members if node in refused]
@@ -241,7 +260,7 @@ def _refusals_of_absent(observed: Observation, actions: Sequence[Action]) -> dic
     return refused
 
 
-def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
+def _observe_and_choose(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
     """Poll the cluster, and choose the nodes to act on: the named node, all fit nodes, or the leader.
 
     The named nodes get the full timeout.
@@ -250,19 +269,24 @@ def _chosen(session: Session, node: int | None, *, everywhere: bool) -> tuple[Ob
         CtlError: Both `--node` and `--all` were given, there is no leader to use as the default, or no engine
             runs.
     """
-    if not everywhere:
+    if everywhere:
+        observed = session.observe(full_timeout_for=ALL_NODES)
         if node is not None:
-            return session.observe(full_timeout_for=[node]), [node]
-        observed = session.observe_with_leader()
-        return observed, [by_default(session, observed, _leader(observed))]
-    observed = session.observe(full_timeout_for=ALL_NODES)
+            raise usage("--node and --all are mutually exclusive")
+        return observed, _nodes_for_all(observed)
     if node is not None:
-        raise usage("--node and --all are mutually exclusive")
+        return session.observe(full_timeout_for=[node]), [node]
+    observed = session.observe_with_leader()
+    return observed, [by_default(session, observed, _leader(observed))]
+
+
+def _nodes_for_all(observed: Observation) -> list[int]:
+    """Return the nodes on which `--all` acts."""
     if fit := [report.status.node_id for report in observed.nodes if report.status and not why_unfit(observed, report)]:
-        return observed, fit
+        return fit
     # Without a fit node, the refusal of a running node says what is wrong.
     if running := [status.node_id for status in observed.statuses if not status.stopped]:
-        return observed, running
+        return running
     raise CtlError("raft_stopped", "the engine is stopped on every node that answers", hint=see("doctor"))
 
 

@@ -40,19 +40,15 @@ def watch(
     if unknown:
         raise usage(f"--kind {unknown[0]} is not one of {', '.join(KINDS)}")
     client = session.client  # loading the client does not count towards --for
-    deadline: float | None = None
-    if seconds is not None:
-        for_s = parse_duration(seconds, "--for")
-        deadline = time.monotonic() + for_s
-        session.deadline.begin(for_s, "--for")
+    deadline = None if seconds is None else _start_time_limit(session, seconds)
     observed = session.observe()
     nodes = _nodes_to_watch(observed, node)
-    following = Watch(client)
+    watcher = Watch(client)
     for one in nodes:
-        following.listen_to(one)
+        watcher.listen_to(one)
     shown = 0
     try:
-        for event in following.events(deadline):
+        for event in watcher.events(deadline):
             if kind and event.kind not in kind:
                 continue
             _show(session, event)
@@ -62,7 +58,15 @@ def watch(
     except KeyboardInterrupt:
         session.exit_code = ExitCode.INTERRUPTED
     finally:
-        following.close()
+        watcher.close()
+
+
+def _start_time_limit(session: Session, typed: str) -> float:
+    """Start the time of `--for`, and return its end on the monotonic clock."""
+    for_s = parse_duration(typed, "--for")
+    ends_at = time.monotonic() + for_s
+    session.deadline.begin(for_s, "--for")
+    return ends_at
 
 
 def _nodes_to_watch(observed: Observation, node: int | None) -> list[int]:
@@ -79,7 +83,8 @@ def _show(session: Session, event: Event) -> None:
     tones = {"leader": Tone.STRONG, "alarm": Tone.BAD, "connection": Tone.WARN, "status": Tone.DIM}
     output = session.output
     at = now()
-    line = f"{at[11:23]}  node {event.node}  {event.kind:<11}  {sentence(event)}"
+    time_of_day = at[11:23]  # HH:MM:SS.mmm
+    line = f"{time_of_day}  node {event.node}  {event.kind:<11}  {sentence(event)}"
     fields = dict(event.data)
     if event.kind == "alarm" and fields.get("hint"):
         fields["hint"] = converted(fields, Hinted, f"node {event.node}").advice

@@ -30,6 +30,8 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _CURRENT: Final = "current-context"
 _WITHOUT_HEADERS: Final = (tomlkit.items.InlineTable, tomlkit.container.OutOfOrderTableProxy)
 """The types that tomlkit returns for `contexts = {…}`, and for several lines `contexts.NAME.key = …`."""
+_TABLE_HEADER: Final = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(#.*)?")
+"""Matches a line such as `[contexts.prod]  # comment`. The first group is the table's dotted name."""
 
 
 def check_name(name: str) -> str:
@@ -122,18 +124,19 @@ def remove_context(name: str, *, dry_run: bool = False) -> None:
         rest = {other: entry for other, entry in config.contexts.items() if other != name}
         document = tomlkit.parse(text)
         contexts: Any = document["contexts"]
-        next_header, comments = _last_comments(tomlkit.dumps(document), name)
+        next_header, comments = _comments_after_context(tomlkit.dumps(document), name)
         del contexts[name]
         if not rest:
             del document["contexts"]
         _set_current(document, current)
-        _replace(path, _put_back(tomlkit.dumps(document), next_header, comments), ConfigFile(current, rest), dry_run=dry_run)
+        new_text = _put_back(tomlkit.dumps(document), next_header, comments)
+        _replace(path, new_text, ConfigFile(current, rest), dry_run=dry_run)
     if not dry_run:
         unbind(name)
 
 
 def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:
-    key = next((key for key in document if key.replace("_", "-") == _CURRENT), _CURRENT)
+    key = _as_spelled(document, _CURRENT)
     if name is None:
         document.pop(key, None)
     elif document.get(key) != name:
@@ -142,12 +145,18 @@ def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:
 
 def _change(table: MutableMapping[str, Any], wanted: Mapping[str, Any]) -> None:
     """Make a table equal to `wanted`, and change only the keys that differ. The file may spell `-` as `_` in a key."""
-    for key in [key for key in table if key.replace("_", "-") not in wanted]:
+    unwanted_keys = [key for key in table if key.replace("_", "-") not in wanted]
+    for key in unwanted_keys:
         del table[key]
     for key, value in wanted.items():
-        present = next((known for known in table if known.replace("_", "-") == key), key)
-        if table.get(present) != value:
-            table[present] = _table(value, inline=False) if isinstance(value, dict) else value
+        spelled = _as_spelled(table, key)
+        if table.get(spelled) != value:
+            table[spelled] = _table(value, inline=False) if isinstance(value, dict) else value
+
+
+def _as_spelled(table: Mapping[str, Any], key: str) -> str:
+    """Return a key as the table spells it, which may be with `_` for `-`. A key that the table lacks is unchanged."""
+    return next((present for present in table if present.replace("_", "-") == key), key)
 
 
 def _table(values: Mapping[str, Any], *, inline: bool) -> Any:
@@ -157,29 +166,34 @@ def _table(values: Mapping[str, Any], *, inline: bool) -> Any:
     return table
 
 
-def _last_comments(text: str, name: str) -> tuple[str, str]:
+def _comments_after_context(text: str, name: str) -> tuple[str, str]:
     """Return the header that follows the last table of a context, and the comments before that header.
 
     The comments describe the next table, but tomlkit deletes them with the context. If no table follows, the
     header is empty, and the comments are those at the end of the file.
     """
-    header = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(#.*)?")
     is_in_context = False
-    comments = ""
+    comments = ""  # the comments since the last header or key
     for line in text.splitlines(keepends=True):
-        found = header.fullmatch(line.rstrip("\n"))
-        if found is not None:
-            parts = [part.strip().strip("\"'") for part in found[1].split(".")]
-            is_own = parts[:2] == ["contexts", name]
-            if is_in_context and not is_own:
+        if header := _TABLE_HEADER.fullmatch(line.rstrip("\n")):
+            was_in_context = is_in_context
+            is_in_context = _is_table_of_context(header[1], name)
+            if was_in_context and not is_in_context:
                 return line, comments
-            is_in_context = is_own
             comments = ""
         elif line.lstrip().startswith("#"):
             comments += line
         elif line.strip():
             comments = ""
-    return "", comments if is_in_context else ""
+    if is_in_context:  # the context is the last table of the file
+        return "", comments
+    return "", ""
+
+
+def _is_table_of_context(dotted_name: str, context: str) -> bool:
+    """Return whether a table is `contexts.CONTEXT`, or a table inside it. The parts of its name may be quoted."""
+    parts = [part.strip().strip("\"'") for part in dotted_name.split(".")]
+    return parts[:2] == ["contexts", context]
 
 
 def _put_back(text: str, header: str, comments: str) -> str:
@@ -202,10 +216,20 @@ def _replace(path: Path, text: str, wanted: ConfigFile, *, dry_run: bool) -> Non
     hint = "set HOME or RAFTCTL_CONFIG to a writable location"
     with os_errors_as("config", f"{path} cannot be written", hint=hint):
         if dry_run:
-            if not os.access(target, os.W_OK):  # a writable file is overwritten if it cannot be replaced
-                check_writable(target, replaces=True, makes_directories=True)
-            return
-        target.parent.mkdir(parents=True, exist_ok=True)
-        before = target.read_bytes() if target.exists() else b""
-        data = (text.replace("\n", "\r\n") if b"\r\n" in before else text).encode()
-        replace_file(target, data)
+            _check_can_write(target)
+        else:
+            _write(target, text)
+
+
+def _check_can_write(target: Path) -> None:
+    if not os.access(target, os.W_OK):  # a writable file is overwritten if it cannot be replaced
+        check_writable(target, replaces=True, makes_directories=True)
+
+
+def _write(target: Path, text: str) -> None:
+    """Write the text with the line endings that the file has."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    old_data = target.read_bytes() if target.exists() else b""
+    if b"\r\n" in old_data:
+        text = text.replace("\n", "\r\n")
+    replace_file(target, text.encode())

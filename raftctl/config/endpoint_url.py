@@ -16,7 +16,15 @@ ENDPOINT_HINT: Final = (
     "to name a context, use -c NAME"
 )
 
-_URL: Final = re.compile(r"((?i:https?))://(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9_][A-Za-z0-9_.-]*)(?::(\d{1,5}))?(?:[/?#]\S*)?")
+_URL: Final = re.compile(
+    r"((?i:https?))://"  # the scheme, in upper or lower case
+    r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9_][A-Za-z0-9_.-]*)"  # an IPv6 address in brackets, or a name or an IPv4 address
+    r"(?::(\d{1,5}))?"  # the port
+    r"(?:[/?#]\S*)?"  # a path, a query or a fragment
+)
+
+_ENDPOINT_FORM: Final = re.compile(r"https?://[^/?#\s@]+(/[^?#\s]*)?")
+"""Matches a URL that may have a path, but has no user, query or fragment."""
 
 _ROUTE: Final = re.compile(r"/(?:livez|readyz|leaderz|metrics|openapi\.json|v1/[a-z][^/]*(?:/.*)?)$")
 """Matches an API route at the end of a URL that was copied from a request."""
@@ -33,22 +41,30 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
         CtlError: The text is not the URL of an endpoint. The code is `usage` for an option, otherwise
             `config`.
     """
-    written, separator, rest = text.partition("://")
-    whole = f"{written.lower()}://{rest}" if separator else f"{scheme}://{text}"
-    if not whole.isascii():
-        whole = _as_sent(whole)
-    place = host_and_port(whole)
-    has_form = re.fullmatch(r"https?://[^/?#\s@]+(/[^?#\s]*)?", whole) is not None
-    has_host = place is not None and not place[0].isdecimal()
-    if not has_form or not has_host:
-        hint = "write http://HOST:PORT, and add the path if the service serves the API under one"
-        if text.isdecimal():
-            hint = f"a port needs its host: http://127.0.0.1:{text}"
-        elif text.lower().startswith(("unix:", "unixs:")):
-            hint = "Unix sockets are not supported; write http://HOST:PORT or https://HOST:PORT"
+    written_scheme, separator, rest = text.partition("://")
+    url = f"{written_scheme.lower()}://{rest}" if separator else f"{scheme}://{text}"
+    if not url.isascii():
+        url = _as_sent(url)
+    if not _is_endpoint(url):
         code = "usage" if where.startswith("--") else "config"
-        raise CtlError(code, f"{where}: {text!r} is not the URL of an endpoint", hint=hint)
-    return _ROUTE.sub("", whole).rstrip("/")
+        raise CtlError(code, f"{where}: {text!r} is not the URL of an endpoint", hint=_hint_for_invalid(text))
+    return _ROUTE.sub("", url).rstrip("/")
+
+
+def _is_endpoint(url: str) -> bool:
+    place = host_and_port(url)
+    if place is None or _ENDPOINT_FORM.fullmatch(url) is None:
+        return False
+    host, _port = place
+    return not host.isdecimal()  # a number alone is a port whose host is missing
+
+
+def _hint_for_invalid(text: str) -> str:
+    if text.isdecimal():
+        return f"a port needs its host: http://127.0.0.1:{text}"
+    if text.lower().startswith(("unix:", "unixs:")):
+        return "Unix sockets are not supported; write http://HOST:PORT or https://HOST:PORT"
+    return "write http://HOST:PORT, and add the path if the service serves the API under one"
 
 
 def is_bare_host(text: str) -> bool:
@@ -79,12 +95,12 @@ def machine_host(text: str, where: str) -> str:
     """
     hint = "write a name or an address, as in 10.0.0.1"
     try:
-        lacks_brackets = text.count(":") > 1 and "[" not in text and "/" not in text
-        host = host_named(f"[{text}]" if lacks_brackets else text)
-        looks_like_address = re.fullmatch(r"\[.*|[0-9.]+", host) is not None
+        is_bare_ipv6 = text.count(":") > 1 and "[" not in text and "/" not in text
+        host = host_named(f"[{text}]" if is_bare_ipv6 else text)
+        looks_like_address = re.fullmatch(r"\[.*|[0-9.]+", host) is not None  # a bracket, or only digits and dots
         if looks_like_address:
             address = ipaddress.ip_address(host.strip("[]"))
-            if address.is_unspecified or "%" in host:
+            if address.is_unspecified or "%" in host:  # `%` begins a zone, as in fe80::1%eth0
                 raise usage(f"{where}: {address} is not the address of one machine", hint)
             return f"[{address}]" if address.version == 6 else host
     except ValueError as error:

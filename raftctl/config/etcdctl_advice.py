@@ -67,6 +67,10 @@ def _warn_of_unsupported(settings: Settings) -> None:
 
 
 def _warn_of_other_endpoints(settings: Settings) -> None:
+    """Say what happens to etcdctl's credentials at endpoints that etcdctl would not connect to.
+
+    The login is withheld from such endpoints, but the certificate is still presented.
+    """
     if settings.may_use_login_of_etcdctl:
         return
     if settings.user is None and etcdctl.login().user is not None:

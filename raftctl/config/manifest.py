@@ -20,9 +20,11 @@ from raftctl.errors import CtlError, or_error, os_errors_as, usage
 
 _BYTES_MAX: Final = 1 << 20
 _AN_OPTION: Final = re.compile(r"--?[a-z]")
+"""Matches the start of an option, which may have one dash or two."""
 _OF_ETCD: Final = re.compile(r"--?(?:name|data-dir|(?:listen|advertise|initial)-[a-z-]+)(?:=|$)")
 """Matches options that only etcd has. They show which words belong to etcd, and not to a shell or another wrapper."""
 _PLAIN: Final = re.compile(r"--[\w=,:/.@%+\[\]-]*\w")
+"""Matches an option that needs no quotes as an item of a block sequence in YAML."""
 
 
 def options_of(words: Sequence[str]) -> Iterator[tuple[str, str, int]]:
@@ -34,15 +36,19 @@ def options_of(words: Sequence[str]) -> Iterator[tuple[str, str, int]]:
     at = 0
     while at < len(words):
         name, equals, value = words[at].removeprefix("-").removeprefix("-").partition("=")
-        if words[at].startswith("-") and name:
-            if equals:  # --name=value
-                yield name, value, at
-            elif at + 1 < len(words) and _AN_OPTION.match(words[at + 1]) is None:  # --name value
-                at += 1
-                yield name, words[at], at
-            else:  # --switch
-                yield name, "true", at
-        at += 1
+        is_option = words[at].startswith("-") and name != ""
+        is_followed_by_value = at + 1 < len(words) and _AN_OPTION.match(words[at + 1]) is None
+        if not is_option:
+            at += 1
+        elif equals:  # --name=value
+            yield name, value, at
+            at += 1
+        elif is_followed_by_value:  # --name value
+            yield name, words[at + 1], at + 1
+            at += 2
+        else:  # --switch
+            yield name, "true", at
+            at += 1
 
 
 class _Setting(NamedTuple):
@@ -108,16 +114,14 @@ class Manifest:
         path = PurePosixPath(self.options.get(option, ""))
         if not path.is_absolute() or "$(" in str(path):  # Kubernetes replaces $(NAME) with a variable
             return None
-        mounts = [one for one in _items(self._container, "volumeMounts") if path.is_relative_to(_text(one, "mountPath"))]
-        innermost = max(mounts, key=lambda one: len(_text(one, "mountPath")), default=None)
-        if innermost is None:
+        mount = _innermost_mount(self._container, path)
+        if mount is None:
             return None
-        for volume in _items(self._spec, "volumes"):
-            host_path = _text(_field(volume, "hostPath"), "path")
-            if host_path and _text(volume, "name") == _text(innermost, "name"):
-                below_mount = path.relative_to(_text(innermost, "mountPath"))
-                return str(PurePosixPath(host_path, _text(innermost, "subPath"), below_mount))
-        return None
+        host_path = _host_path_of(self._spec, _text(mount, "name"))
+        if host_path is None:
+            return None
+        below_mount = path.relative_to(_text(mount, "mountPath"))
+        return str(PurePosixPath(host_path, _text(mount, "subPath"), below_mount))
 
     def joining(self, initial_cluster: str) -> bytes:
         """Return the manifest with which an empty member joins these members.
@@ -152,19 +156,24 @@ class Manifest:
     def _replacement(self, setting: _Setting, value: str) -> _Edit:
         """Return the edit that gives a setting a new value, and keeps a `--name=` that stands in the same scalar."""
         start = setting.node.start_mark.index
-        word = setting.node.value.removesuffix(setting.value) + value
-        return _Edit(start, setting.node.end_mark.index, _scalar(word, plain=self._item_prefix(start) is not None))
+        name_part = setting.node.value.removesuffix(setting.value)
+        is_block_item = self._item_prefix(start) is not None
+        return _Edit(start, setting.node.end_mark.index, _scalar(name_part + value, plain=is_block_item))
 
     def _insertion(self, words: Sequence[str], index: int) -> _Edit:
         """Return the edit that adds items to a sequence, before the item at `index` and in the same style."""
         prefix = self._item_prefix(index)
-        newline = "\r\n" if "\r\n" in self._text else "\n"
-        separator = ", " if prefix is None else newline + prefix
-        return _Edit(index, index, "".join(_scalar(word, plain=prefix is not None) + separator for word in words))
+        if prefix is None:  # a flow sequence, such as [a, b]
+            items = [_scalar(word, plain=False) + ", " for word in words]
+        else:  # a block sequence, with one item on each line
+            newline = "\r\n" if "\r\n" in self._text else "\n"
+            items = [_scalar(word, plain=True) + newline + prefix for word in words]
+        return _Edit(index, index, "".join(items))
 
     def _item_prefix(self, index: int) -> str | None:
         """Return the indentation and the dash before an item of a block sequence; None for any other scalar."""
-        before = self._text[self._text.rfind("\n", 0, index) + 1 : index]
+        line_start = self._text.rfind("\n", 0, index) + 1
+        before = self._text[line_start:index]
         return before if before.strip() == "-" else None
 
     def _refusal(self, why: str) -> CtlError:
@@ -190,6 +199,21 @@ def _container_of_etcd(spec: Any) -> Any:
         if _text(container, "name") == "etcd":
             return container
     return containers[0] if containers else None
+
+
+def _innermost_mount(container: Any, path: PurePosixPath) -> Any:
+    """Return the volume mount with the longest path that contains `path`, or None if no mount contains it."""
+    mounts = [mount for mount in _items(container, "volumeMounts") if path.is_relative_to(_text(mount, "mountPath"))]
+    return max(mounts, key=lambda mount: len(_text(mount, "mountPath")), default=None)
+
+
+def _host_path_of(spec: Any, volume_name: str) -> str | None:
+    """Return the host's directory of a volume, or None if the pod has no hostPath volume of that name."""
+    for volume in _items(spec, "volumes"):
+        host_path = _text(_field(volume, "hostPath"), "path")
+        if host_path and _text(volume, "name") == volume_name:
+            return host_path
+    return None
 
 
 def _scalar(word: str, *, plain: bool) -> str:

@@ -94,7 +94,8 @@ class Flags(NamedTuple):
 
     def over(self, lower: Flags) -> Flags:
         """Return these options, with any missing option taken from `lower`, the options before the command."""
-        return lower.but(**{name: value for name, value in self._asdict().items() if value not in (None, False, (), [])})
+        given = {name: value for name, value in self._asdict().items() if value not in (None, False, (), [])}
+        return lower.but(**given)
 
     def but(self, **changes: Any) -> Self:
         """Return a copy of these options with some values changed."""
@@ -157,8 +158,7 @@ class Settings:
         _ = self.output, self.color  # reading a setting raises its error
         for name in ("context", "confirm", "reason"):
             text: str = getattr(self.flags, name) or ""
-            # Python decodes the bytes of an argument that are not UTF-8 as surrogates.
-            if not text.isascii() and any("\ud800" <= character <= "\udfff" for character in text):
+            if _has_undecodable_bytes(text):
                 raise usage(f"--{name}: {text!r} is not UTF-8", "type it again in a terminal that uses UTF-8")
         if self.flags.request_timeout is not None:
             parse_duration(self.flags.request_timeout, "--request-timeout")
@@ -172,12 +172,13 @@ class Settings:
         An endpoint on the command line excludes the context, so that the context's token is not sent to other
         hosts. With `--engine etcd` and etcdctl's variables, a current context of raft_engine is ignored too.
         """
-        named = self.flags.context
-        if named is None and not self.flags.endpoint:
-            named = variable("CONTEXT")
-        if named is not None:
-            return named
-        if self.flags.endpoint or variable("ENDPOINT"):
+        if self.flags.context is not None:
+            return self.flags.context
+        if self.flags.endpoint:
+            return None
+        if (from_env := variable("CONTEXT")) is not None:
+            return from_env
+        if variable("ENDPOINT"):
             return None
         if not os.path.exists(config_path()):  # noqa: PTH110 (raises no error)
             return None
@@ -196,25 +197,30 @@ class Settings:
         if name not in config.contexts:
             raise no_such_context(name, config)
         entry = config.contexts[name]
+        self._check_values(entry)
+        return entry
+
+    def _check_values(self, entry: ContextEntry) -> None:
+        """Parse the durations and the output format of a context, only to report an invalid value at once."""
         for key in ("timeout", "request_timeout", "backup_max_age"):
-            # Parsed only to report an invalid value now.
             if (time := getattr(entry, key)) is not None:
-                parse_duration(time, self._key(key), may_be_zero=key == "timeout", code="config")
+                parse_duration(time, self._where_in_file(key), may_be_zero=key == "timeout", code="config")
         for node_id, node in entry.nodes.items():
             if node.time_limit is not None:
-                parse_duration(node.time_limit, self._key(f"nodes.{node_id}.time-limit"), code="config")
+                parse_duration(node.time_limit, self._where_in_file(f"nodes.{node_id}.time-limit"), code="config")
         if entry.output is not None:
-            _one_of(OutputFormat, Written(entry.output, self._key("output")))
-        return entry
+            _one_of(OutputFormat, Written(entry.output, self._where_in_file("output")))
 
     @functools.cached_property
     def endpoints(self) -> tuple[str, ...]:
-        chosen, where = self._chosen_endpoints()
-        if not chosen:
+        texts, where = self._chosen_endpoints()
+        if not texts:
             raise _no_cluster(self.engine)
         scheme = "https" if self._defaults_to_tls else "http"
-        urls = [endpoint_url(self._with_port(url), where, scheme) for url in chosen]
-        return tuple(f"https:{url.partition(':')[2]}" if self.always_tls else url for url in urls)
+        urls = [endpoint_url(self._with_port(text), where, scheme) for text in texts]
+        if self.always_tls:
+            return tuple(_with_scheme(url, "https") for url in urls)
+        return tuple(urls)
 
     @property
     def _defaults_to_tls(self) -> bool:
@@ -234,6 +240,7 @@ class Settings:
         return self._chosen_endpoints().where == _DEFAULT_OF_ETCDCTL
 
     def _with_port(self, text: str) -> str:
+        """Give a bare host the management port of raft_engine. An endpoint of etcd stays as it is."""
         with contextlib.suppress(CtlError):  # `endpoint_url` says what is wrong
             return text if self.engine is Engine.ETCD else with_port(text)
         return text
@@ -260,8 +267,8 @@ class Settings:
         """
         if any(url.lower().startswith("https:") for url in self._chosen_endpoints().texts):
             return True
-        places = [place for place in (self.flags, self.context) if place is not None]
-        return any(getattr(place, name) is not None for place in places for name in _TLS_FILES)
+        sources = [source for source in (self.flags, self.context) if source is not None]
+        return any(getattr(source, name) is not None for source in sources for name in _TLS_FILES)
 
     @property
     def may_mean_plaintext(self) -> bool:
@@ -279,16 +286,17 @@ class Settings:
 
         The token is dropped: if certificates are configured, the token is never sent without TLS.
         """
-        self.endpoints = tuple(f"http:{url.partition(':')[2]}" for url in self.endpoints)
+        self.endpoints = tuple(_with_scheme(url, "http") for url in self.endpoints)
         self.always_tls = False
         self.token = None
 
     @property
     def endpoints_are_of_context(self) -> bool:
         """Whether the endpoints come from the context, and not from an option or a variable."""
-        return self.context is not None and self._chosen_endpoints().texts == _parts(" ".join(self.context.endpoints))
+        return self.context is not None and self._chosen_endpoints().texts == _endpoints_in(self.context)
 
     def _chosen_endpoints(self) -> _WrittenEndpoints:
+        """Return the endpoints of the first source that applies: option, variable, context, or etcdctl's settings."""
         if self.flags.endpoint:
             urls: list[str] = []
             for given in self.flags.endpoint:
@@ -298,14 +306,10 @@ class Settings:
         if from_env and (named := _parts(from_env)):
             return _WrittenEndpoints(named, "RAFTCTL_ENDPOINT")
         if self.context is not None:
-            return _WrittenEndpoints(_parts(" ".join(self.context.endpoints)), self._key("endpoints"))
-        if not self.follows_etcdctl:
-            return _WrittenEndpoints()
-        if of_etcdctl := etcdctl.endpoints():
-            return _WrittenEndpoints(of_etcdctl, "ETCDCTL_ENDPOINTS")
-        if etcdctl.uses_discovery():
-            return _WrittenEndpoints()
-        return _WrittenEndpoints([etcdctl.DEFAULT_ENDPOINT], _DEFAULT_OF_ETCDCTL)
+            return _WrittenEndpoints(_endpoints_in(self.context), self._where_in_file("endpoints"))
+        if self.follows_etcdctl:
+            return _endpoints_of_etcdctl()
+        return _WrittenEndpoints()
 
     def where(self, name: str) -> str | None:
         """Return the option, variable or key that holds a setting, or None if the setting is not set."""
@@ -323,7 +327,7 @@ class Settings:
         if name in _TLS_FILES and (written := self._of_etcdctl(name)) is not None:
             return written
         entry: str | None = getattr(self.context, name, None) if self.context else None
-        return None if entry is None else Written(entry, self._key(name))
+        return None if entry is None else Written(entry, self._where_in_file(name))
 
     def _of_etcdctl(self, name: str) -> Written | None:
         """Return a setting from etcdctl's environment variable, if that applies."""
@@ -332,7 +336,8 @@ class Settings:
             return None
         return Written(text, f"ETCDCTL_{name.upper()}")
 
-    def _key(self, name: str) -> str:
+    def _where_in_file(self, name: str) -> str:
+        """Return where a setting of the context stands in the configuration file, for messages."""
         return f"{config_path()}: contexts.{self.context_name}.{name.replace('_', '-')}"
 
     @functools.cached_property
@@ -388,7 +393,7 @@ class Settings:
     def backup_max_age_s(self) -> float | None:
         """The maximum age of the last backup, or None if the context sets no maximum."""
         written = self.context.backup_max_age if self.context else None
-        return None if written is None else parse_duration(written, self._key("backup_max_age"), code="config")
+        return None if written is None else parse_duration(written, self._where_in_file("backup_max_age"), code="config")
 
     def _duration(self, name: str, default_s: float, *, may_be_zero: bool = False) -> float:
         written = self._written(name)
@@ -415,7 +420,7 @@ class Settings:
         if self.flags.engine is not None:
             return self.flags.engine
         if self.context is not None:
-            return _one_of(Engine, Written(self.context.engine or Engine.RAFT, self._key("engine")))
+            return _one_of(Engine, Written(self.context.engine or Engine.RAFT, self._where_in_file("engine")))
         return _one_of(Engine, Written(variable("ENGINE") or Engine.RAFT, "RAFTCTL_ENGINE"))
 
     @property
@@ -425,9 +430,10 @@ class Settings:
         if written is not None:
             return written.text if self.password_in_user is None else written.text.partition(":")[0]
         name = self.user_of_etcdctl
-        if name is None or (etcdctl.login().password is None and self._separate_password is None):
+        if name is None:
             return None
-        return name
+        has_password = etcdctl.login().password is not None or self._separate_password is not None
+        return name if has_password else None
 
     @property
     def user_of_etcdctl(self) -> str | None:
@@ -461,20 +467,25 @@ class Settings:
     def password_in_user(self) -> str | None:
         """The password of a user that is written as NAME:PASSWORD, or None.
 
-        As in etcdctl, the colon belongs to the name if a different password is given separately. A password from
-        an option or a variable counts for any user, but the context's password file counts only for the context's user.
+        As in etcdctl, the colon belongs to the name if a different password is given separately.
         """
         written = self._written("user")
         if written is None or ":" not in written.text:
             return None
-        password = written.text.partition(":")[2]
+        after_colon = written.text.partition(":")[2]
+        separate = self._separate_password_of(written.text)
+        is_colon_part_of_name = separate is not None and separate != after_colon
+        return None if is_colon_part_of_name else after_colon
+
+    def _separate_password_of(self, written_user: str) -> str | None:
+        """Return the separate password if it is meant for this user.
+
+        A password from an option or a variable is meant for any user. The context's password file is meant only for
+        the context's user.
+        """
         is_in_option_or_variable = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
-        is_user_of_context = self.context is not None and self.context.user == written.text
-        if is_in_option_or_variable or is_user_of_context:
-            separate = self._separate_password
-            if separate is not None and separate != password:
-                return None
-        return password
+        is_user_of_context = self.context is not None and self.context.user == written_user
+        return self._separate_password if is_in_option_or_variable or is_user_of_context else None
 
     @functools.cached_property
     def _separate_password(self) -> str | None:
@@ -535,7 +546,7 @@ class Settings:
         written = self._written(name)
         if written is None:
             return None
-        is_of_context = written.where == self._key(name)
+        is_of_context = written.where == self._where_in_file(name)
         return path_of(written.text, written.where, config_path().parent if is_of_context else None, code=written.code)
 
     @functools.cached_property
@@ -560,6 +571,20 @@ class Settings:
         """Return how runbooks stop, wipe and start this node, with the driver that is in effect."""
         context = self.context or ContextEntry(())
         return msgspec.structs.replace(context.nodes.get(node_id, NodeEntry()), driver=driver_of(context, node_id))
+
+
+def _has_undecodable_bytes(argument: str) -> bool:
+    """Return whether an argument was not UTF-8. Python decodes the offending bytes as surrogates."""
+    return not argument.isascii() and any("\ud800" <= character <= "\udfff" for character in argument)
+
+
+def _endpoints_of_etcdctl() -> _WrittenEndpoints:
+    """Return the endpoints that etcdctl would use. There are none if it would look them up in DNS."""
+    if named := etcdctl.endpoints():
+        return _WrittenEndpoints(named, "ETCDCTL_ENDPOINTS")
+    if etcdctl.uses_discovery():
+        return _WrittenEndpoints()
+    return _WrittenEndpoints([etcdctl.DEFAULT_ENDPOINT], _DEFAULT_OF_ETCDCTL)
 
 
 def _is_current_of_raft_engine(config: ConfigFile) -> bool:
@@ -609,9 +634,19 @@ def _one_of(kind: type[Choice], written: Written) -> Choice:
         raise CtlError(written.code, message, hint=f"for example, write {next(iter(kind))}") from None
 
 
+def _with_scheme(url: str, scheme: str) -> str:
+    """Return a URL with `scheme` in place of its own."""
+    return f"{scheme}:{url.partition(':')[2]}"
+
+
 def urls_in(written: str) -> list[str]:
     """Return the URLs in one item of a context's endpoints, to compare their hosts and ports."""
     return [endpoint_url(with_port(text), "endpoints") for text in _parts(written)]
+
+
+def _endpoints_in(context: ContextEntry) -> list[str]:
+    """Return the endpoints of a context as they are written. One item may list several."""
+    return _parts(" ".join(context.endpoints))
 
 
 def _parts(text: str) -> list[str]:

@@ -168,9 +168,7 @@ class CertificateFolder:
         """
         path = self.certificate(_AUTHORITY)
         _latest, *earlier = certificates_in(path)
-        old = {authority.subject for authority in earlier}
-        unrenewed = [file.stem for file in self.files() if file != path and certificates_in(file)[0].issuer in old]
-        unrenewed = [stem for stem in unrenewed if not self.is_revoked(stem)]
+        unrenewed = [stem for stem in self._stems_signed_by(earlier) if not self.is_revoked(stem)]
         if unrenewed:
             message = f"{listed(unrenewed)}: still signed by an earlier CA"
             hint = Advice("renew first", self.command(Command("cert renew", *unrenewed)))
@@ -178,6 +176,12 @@ class CertificateFolder:
         if earlier:
             self.write([NewFile(path, first_of(_read(path)), PUBLIC)], replaces=True)
         return earlier
+
+    def _stems_signed_by(self, authorities: Sequence[Certificate]) -> list[str]:
+        """Return the nodes and clients whose certificate was issued by one of these CAs."""
+        subjects = {authority.subject for authority in authorities}
+        files = [file for file in self.files() if file != self.certificate(_AUTHORITY)]
+        return [file.stem for file in files if certificates_in(file)[0].issuer in subjects]
 
     @property
     def domain(self) -> str:
@@ -222,30 +226,33 @@ class CertificateFolder:
         The method must be called in a `together` block.
         """
         stem = f"node-{machine.node_id}"
-        directory = self._place_of(stem)
+        directory = self._machine_directory(stem)
         if stem not in self.machines:
             check_absent([directory], "move it away, or choose another id, as in 7=HOST")
             # The node's key moves: the one here is deleted, and `issue` writes a new one to the machine's directory.
             self._obsolete.append(self._key_in_folder(stem))
             self.machines[stem] = directory
-        host = machine.place[0]
+        host, _port = machine.place
         self.issue([wanted_node(machine.node_id, [host], days)], renew=True)
         authority = self.certificate(_AUTHORITY)
-        path = directory / SETTINGS_FILE
-        if path.exists() and machine_in(directory) is None:
-            hint = "correct it, or delete the directory so that it is created again"
-            raise CtlError("config", f"{path} has no readable node_id and addresses; nothing was written", hint=hint)
-        if path.exists():
-            settings = with_addresses(read_text(path), machine)
-        else:
-            settings = with_tuning(settings_of(cluster, machine), self.machines.values())
+        settings = self._machine_settings(cluster, machine, directory)
         files = [
-            NewFile(path, settings.encode(), PUBLIC),
+            NewFile(directory / SETTINGS_FILE, settings.encode(), PUBLIC),
             NewFile(directory / authority.name, self._content(authority), PUBLIC),
             NewFile(directory / TOKENS_FILE, self._content(self.tokens_file)),
         ]
         self.write(files, replaces=True)
         return directory
+
+    def _machine_settings(self, cluster: str, machine: Machine, directory: Path) -> str:
+        """Return the text of a machine's node.toml. In an existing file, only the addresses change."""
+        path = directory / SETTINGS_FILE
+        if not path.exists():
+            return with_tuning(settings_of(cluster, machine), self.machines.values())
+        if machine_in(directory) is None:
+            hint = "correct it, or delete the directory so that it is created again"
+            raise CtlError("config", f"{path} has no readable node_id and addresses; nothing was written", hint=hint)
+        return with_addresses(read_text(path), machine)
 
     def move_machine(self, machine: Machine) -> Path:
         """Write new addresses into the node.toml of a machine's directory, and return that file."""
@@ -259,10 +266,10 @@ class CertificateFolder:
         A directory that has anything else in it, such as the data of a node, is left as it is.
         """
         stem = f"node-{node_id}"
-        if (place := self.machines.pop(stem, None)) is not None:
-            node_files = [place / name for name in (f"{stem}.crt", f"{stem}.key", "ca.crt", TOKENS_FILE, SETTINGS_FILE)]
-            if set(place.iterdir()) <= set(node_files):
-                self._obsolete += [*node_files, place]
+        if (directory := self.machines.pop(stem, None)) is not None:
+            node_files = [directory / name for name in (f"{stem}.crt", f"{stem}.key", "ca.crt", TOKENS_FILE, SETTINGS_FILE)]
+            if set(directory.iterdir()) <= set(node_files):
+                self._obsolete += [*node_files, directory]
         self._obsolete += [self._key_in_folder(stem), self.certificate(stem)]
 
     @cached_property
@@ -276,21 +283,22 @@ class CertificateFolder:
         found = {}
         for stem in (f"node-{node_id}" for node_id in self.node_ids()):
             with suppress(OSError, CtlError):
-                place = self._place_of(stem)
+                directory = self._machine_directory(stem)
                 is_key_here = self._key_in_folder(stem).exists()
-                if not is_key_here and _read(place / f"{stem}.crt") == _read(self.certificate(stem)):
-                    found[stem] = place
+                if not is_key_here and _read(directory / f"{stem}.crt") == _read(self.certificate(stem)):
+                    found[stem] = directory
         return found
 
     def unmatched_machines(self) -> list[Path]:
         """Return the directories of machines whose certificate this directory lacks, as after a partial copy."""
         with suppress(CtlError):
-            places = sorted(self.path.parent.glob(f"{self.domain}-*"))
-            stems = {place: f"node-{one.node_id}" for place in places if (one := machine_in(place)) is not None}
-            return [place for place, stem in stems.items() if place == self._place_of(stem) and stem not in self.machines]
+            directories = sorted(self.path.parent.glob(f"{self.domain}-*"))
+            stems = {path: f"node-{machine.node_id}" for path in directories if (machine := machine_in(path)) is not None}
+            named_for_their_node = {path: stem for path, stem in stems.items() if path == self._machine_directory(stem)}
+            return [path for path, stem in named_for_their_node.items() if stem not in self.machines]
         return []
 
-    def _place_of(self, stem: str) -> Path:
+    def _machine_directory(self, stem: str) -> Path:
         """Return the path of a machine's directory, such as `orders-1` for the stem `node-1`."""
         return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"
 
@@ -359,14 +367,14 @@ class CertificateFolder:
         A renewal keeps the id if it may, so that the nodes need no new tokens file.
         """
         present_name = self._present_name_with_id(wanted.stem)
-        if wanted.role:
-            # A role adds a line to the tokens file. A line for an id that was removed would admit the old certificate again.
-            is_listed = any(line.host == present_name for line in self.tokens())
-            if not is_listed:
-                return None
-        elif self.is_revoked(wanted.stem):
+        if wanted.role and not any(line.host == present_name for line in self.tokens()):
+            # The role would add a line for this id, which would admit the old certificate too, even if it was revoked.
             return None
-        if wanted.has_new_id or owner_of(present_name) != owner:
+        if not wanted.role and self.is_revoked(wanted.stem):
+            return None
+        if wanted.has_new_id:
+            return None
+        if owner_of(present_name) != owner:  # there is no name with an id, or it has another domain
             return None
         return present_name
 
@@ -395,22 +403,19 @@ class CertificateFolder:
             node_id = wanted.stem.removeprefix("node-")
             example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
             raise usage(f"node {node_id} has no host", Advice("write its address, as in", example))
-        certificate_name = re.compile(rf"(node|client)-[^.]*\.{re.escape(domain)}")
-        other = next((host for host in hosts if certificate_name.fullmatch(owner_of(host))), None)
-        if other is not None and other != f"{wanted.stem}.{domain}":
-            raise usage(f"{other} is the name of another certificate, not of a host", "name the machine by its address")
+        _check_no_other_certificate_name(hosts, wanted.stem, domain)
         return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
 
     def _authority(self) -> Pair:
         certificate = self.certificate(_AUTHORITY)
         key = self.key(_AUTHORITY)
-        if not self._is_pending(key) and not key.exists():
-            if not certificate.exists():
-                hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
-                raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
-            hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
-            raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
-        return Pair(self._content(certificate), self._content(key))
+        if self._is_pending(key) or key.exists():
+            return Pair(self._content(certificate), self._content(key))
+        if not certificate.exists():
+            hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
+            raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
+        hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
+        raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
 
     # -- tokens ------------------------------------------------------------------------------------
 
@@ -473,13 +478,13 @@ class CertificateFolder:
             A list to which the block may add functions. They are called, also in a dry run, before any file gets
             its final name. If one of them fails, no file is written.
         """
-        first: list[Callable[[], None]] = []
+        before_files: list[Callable[[], None]] = []
         is_new = not self.path.exists()
         with exclusive(self.tokens_file, dry_run=self._dry_run):
             self._pending = {}
             try:
-                yield first
-                write(list(self._pending.values()), replaces=True, first=first, dry_run=self._dry_run)
+                yield before_files
+                write(list(self._pending.values()), replaces=True, first=before_files, dry_run=self._dry_run)
                 if not self._dry_run:
                     self._delete_obsolete()
             finally:
@@ -517,8 +522,8 @@ class CertificateFolder:
             return []
         name = file.path.name
         is_for_all = name in {"ca.crt", TOKENS_FILE}
-        places = [place for stem, place in self.machines.items() if is_for_all or name == f"{stem}.crt"]
-        return [file._replace(path=place / name) for place in places]
+        directories = [directory for stem, directory in self.machines.items() if is_for_all or name == f"{stem}.crt"]
+        return [file._replace(path=directory / name) for directory in directories]
 
     def _is_pending(self, path: Path) -> bool:
         """Return whether the running `together` block is going to write a file."""
@@ -549,6 +554,14 @@ class CertificateFolder:
     def renewing(self, stem: str) -> Command:
         """Return the command that renews a certificate."""
         return self.command(renewing(stem, self.path))
+
+
+def _check_no_other_certificate_name(hosts: Sequence[str], stem: str, domain: str) -> None:
+    """Refuse a host of the form `node-….DOMAIN` or `client-….DOMAIN`, unless the first such host is the node's own name."""
+    certificate_name = re.compile(rf"(node|client)-[^.]*\.{re.escape(domain)}")
+    named = next((host for host in hosts if certificate_name.fullmatch(owner_of(host))), None)
+    if named is not None and named != f"{stem}.{domain}":
+        raise usage(f"{named} is the name of another certificate, not of a host", "name the machine by its address")
 
 
 def checked_domain(text: str) -> str:
