@@ -15,7 +15,7 @@ import ssl
 import time
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificate
 from raft_engine.common.file_stamp import Stamp, stamp_of
@@ -32,6 +32,14 @@ from raftctl.errors import CtlError
 
 _PROBE_TIMEOUT_S: Final = 2.0
 """The timeout of a second connection, which only fetches the certificate of a node that is not trusted."""
+
+
+class _Named(NamedTuple):
+    """A certificate, with the file that holds it and the name that a warning gives it."""
+
+    name: str
+    file: Path
+    certificate: Certificate
 
 
 def context_of(files: Tls) -> ssl.SSLContext:
@@ -61,19 +69,20 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
         CtlError: `config` if a TLS file cannot be used.
     """
     with as_config_error():
-        own = read_credentials(files.cert, files.key, files.cacert)
+        credentials = read_credentials(files.cert, files.key, files.cacert)
     now = time.time()
-    candidates = []
+    candidates: list[_Named] = []
     if files.cert is not None:
-        chain = own.path(now)
-        candidates.append((f"{files.cert}", files.cert, chain.own))
-        candidates += [(f"{chain.name_of(one)} in {files.cert}", files.cert, one) for one in chain.intermediates]
+        chain = credentials.path(now)
+        candidates.append(_Named(f"{files.cert}", files.cert, chain.own))
+        candidates += [_Named(f"{chain.name_of(one)} in {files.cert}", files.cert, one) for one in chain.intermediates]
     if files.cacert is not None:
-        has_several = len(own.authorities) > 1
-        for one in _authorities_to_check(own.authorities, in_use):
-            what = f"the CA {one.subject} in {files.cacert}" if has_several else f"{files.cacert}"
-            candidates.append((what, files.cacert, one))
-    return [(what, file, one.not_after) for what, file, one in candidates if one.renewal_due < now]
+        has_several = len(credentials.authorities) > 1
+        for authority in _authorities_to_check(credentials.authorities, in_use):
+            name = f"the CA {authority.subject} in {files.cacert}" if has_several else f"{files.cacert}"
+            candidates.append(_Named(name, files.cacert, authority))
+    due = [one for one in candidates if one.certificate.renewal_due < now]
+    return [(one.name, one.file, one.certificate.not_after) for one in due]
 
 
 def _authorities_to_check(authorities: Sequence[Certificate], in_use: Collection[str]) -> list[Certificate]:
@@ -92,36 +101,37 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
     A node that refuses the certificate has not read the request.
     """
     cause = cause_of(error)
-    place = host_and_port(url)
-    if not isinstance(cause, ssl.SSLError) or place is None:
+    address = host_and_port(url)
+    if not isinstance(cause, ssl.SSLError) or address is None:
         return None
-    host, port = place
-    theirs = None
+    host, port = address
+    node_certificate = None
     if isinstance(cause, ssl.SSLCertVerificationError):
         with contextlib.suppress(NotSentError):
-            theirs = presented(url, files, _PROBE_TIMEOUT_S)
-    own = None
+            node_certificate = presented(url, files, _PROBE_TIMEOUT_S)
+    credentials = None
     with contextlib.suppress(TlsFileError):  # the files were readable before, so they are being replaced
-        own = read_credentials(files.cert, files.key, files.cacert)
+        credentials = read_credentials(files.cert, files.key, files.cacert)
     origin = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
-    why = explain(cause, origin, own=own, host=host, theirs=theirs)
+    why = explain(cause, origin, own=credentials, host=host, theirs=node_certificate)
+
     if why.is_refusal:
         return CtlError("certificate_refused", why.detail, hint=why.hint)
     if why.reason == "other" and isinstance(error, NoReplyError):
-        return None
-    return CtlError("unreachable", why.detail, hint=_renewal(why, theirs, host, files) or why.hint)
+        return None  # the request may have arrived, which the code `unreachable` would deny
+    renewal = NO_ADVICE if node_certificate is None else _renewal(why, node_certificate, host, files)
+    return CtlError("unreachable", why.detail, hint=renewal or why.hint)
 
 
-def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls) -> Advice:
+def _renewal(why: Explanation, certificate: Certificate, host: str, files: Tls) -> Advice:
     """Return what to do about a node's certificate that has expired or lacks the host. For other failures the
     advice is empty.
     """
-    found = re.match(r"node-(\d+)\.", theirs.hosts[0]) if theirs is not None and theirs.hosts else None
-    if theirs is None or found is None:
+    node = _node_id_in(certificate)
+    if node is None:
         return NO_ADVICE
-    node = found[1]
     folder = folder_of(files.cacert)
-    if theirs.not_after < time.time():
+    if certificate.not_after < time.time():
         if pod_at(f"https://{host}"):
             renew = Advice("renew it on your computer", renewing(f"node-{node}", folder))
             return Advice(renew, f"then write it to the Kubernetes secret ({CREDENTIALS})", "or correct the clock")
@@ -136,6 +146,14 @@ def _renewal(why: Explanation, theirs: Certificate | None, host: str, files: Tls
     return NO_ADVICE
 
 
+def _node_id_in(certificate: Certificate) -> str | None:
+    """Return the id N of a node whose certificate has a first host name that begins with `node-N.`, or else None."""
+    if not certificate.hosts:
+        return None
+    match = re.match(r"node-(\d+)\.", certificate.hosts[0])
+    return None if match is None else match[1]
+
+
 def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | None]:
     """Return the certificate that a server presents, and why the certificate is not trusted. No request is sent.
 
@@ -143,19 +161,22 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
         CtlError: `config` if a TLS file cannot be used; `unreachable` if the server cannot be reached.
     """
     context = context_of(files)
+    # The first handshake fetches the certificate without verifying it, and the second one verifies it.
     try:
-        about = presented(url, files, within_s)
+        certificate = presented(url, files, within_s)
     except NotSentError as error:
         why = explained(error, url, files)
-        if why is None or isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError):  # closed without a reason
-            why = CtlError("unreachable", f"{url}: {error}", hint="the server may not use TLS")
+        is_closed_without_reason = isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError)
+        if why is None or is_closed_without_reason:
+            raise CtlError("unreachable", f"{url}: {error}", hint="the server may not use TLS") from error
         raise why from error
     try:
         Transport(direct=files.direct).certificate_of(url, context, within_s)
     except NotSentError as error:
         why = explained(error, url, files)
-        return about, why.message if why is not None else str(error)
-    return about, None
+        distrust = why.message if why is not None else str(error)
+        return certificate, distrust
+    return certificate, None
 
 
 def speak_no_tls(urls: Sequence[str]) -> bool:
@@ -167,7 +188,9 @@ def speak_no_tls(urls: Sequence[str]) -> bool:
             presented(url, NO_TLS_FILES, _PROBE_TIMEOUT_S)
         except NotSentError as error:
             cause = cause_of(error)
-            return explain(cause, url).reason == "plaintext" if isinstance(cause, ssl.SSLError) else None
+            if not isinstance(cause, ssl.SSLError):
+                return None
+            return explain(cause, url).reason == "plaintext"
         return False
 
     probes = ParallelCalls(is_plaintext)

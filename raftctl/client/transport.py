@@ -117,18 +117,19 @@ class Transport:
         `timeout_s` covers everything up to the last byte of the reply. It grows by the `transfer_s` of the
         body, and of the reply as far as it has arrived, but not beyond `most_s`.
         """
-        timeout_s = min(timeout_s + transfer_s(len(body)), most_s)
-        exchange: _Exchange[Reply] = _Exchange(self, url, tls, connect_timeout_s, timeout_s)
+        initial_timeout_s = min(timeout_s + transfer_s(len(body)), most_s)
+        exchange: _Exchange[Reply] = _Exchange(self, url, tls, connect_timeout_s, initial_timeout_s)
 
         def work() -> Reply:
             with contextlib.closing(exchange.request(method, headers, body)) as response:
-                whole = bytearray()
+                received = bytearray()
                 for piece in response.iter_raw():
-                    whole += piece
-                    exchange.timeout_s = min(timeout_s + transfer_s(len(whole)), most_s)
-                    if len(whole) > REPLY_BYTES_MAX or exchange.is_abandoned:
+                    received += piece
+                    exchange.timeout_s = min(initial_timeout_s + transfer_s(len(received)), most_s)
+                    # Once the exchange is abandoned, the error only ends this thread, and no caller sees its text.
+                    if len(received) > REPLY_BYTES_MAX or exchange.is_abandoned:
                         raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
-            return Reply(response.status_code, dict(response.headers), bytes(whole))
+            return Reply(response.status_code, dict(response.headers), bytes(received))
 
         return exchange.run(work)
 
@@ -148,7 +149,7 @@ class Transport:
         exchange: _Exchange[httpx.Response] = _Exchange(self, url, tls, timeout_s, timeout_s, only_handshake=True)
         try:
             exchange.run(lambda: exchange.request("GET", {}, b""))
-        except NotSentError:
+        except NotSentError:  # this is also how `only_handshake` ends the request after a successful handshake
             if not exchange.certificate:
                 raise
         return exchange.certificate
@@ -187,11 +188,12 @@ class _Exchange(Generic[T]):
     only_handshake: bool = False
 
     def __post_init__(self) -> None:
-        place = host_and_port(self.url)
-        if place is None:
+        address = host_and_port(self.url)
+        if address is None:
             raise NotSentError("not the URL of an endpoint")
-        self._host = place[0]
-        self._proxy = None if self.tls is None or self.transport.direct else proxy_for(*place)
+        self._host, port = address
+        may_use_proxy = self.tls is not None and not self.transport.direct
+        self._proxy = proxy_for(self._host, port) if may_use_proxy else None
         self._pool = self.transport.pool(self.tls, self._proxy)
         self.connect_timeout_s = min(self.connect_timeout_s, self.timeout_s)
         self._lock = threading.Lock()
@@ -215,21 +217,27 @@ class _Exchange(Generic[T]):
         begun = time.monotonic()
         try:
             in_background(finish)
-            # First, wait for as long as connecting may take. If sending has not begun by then, `_trace` prevents it.
             with contextlib.suppress(TimeoutError):
                 return result.result(self.connect_timeout_s)
-            with self._lock:
-                if not self._has_sent:
-                    self.is_abandoned = True
-                    raise self._not_sent(None)
-            # Then wait for the reply, in a loop because `work` extends `timeout_s` while a large body arrives.
-            while True:
-                with contextlib.suppress(TimeoutError):
-                    return result.result(begun + self.timeout_s - time.monotonic())
-                if time.monotonic() >= begun + self.timeout_s:
-                    raise NoReplyError(no_answer(self.timeout_s))
+            self._require_sending_has_begun()
+            return self._await_reply(result, begun)
         finally:
             self.is_abandoned = True
+
+    def _require_sending_has_begun(self) -> None:
+        """Give up a request that is still connecting. `_trace` takes the same lock, and then keeps it from being sent."""
+        with self._lock:
+            if not self._has_sent:
+                self.is_abandoned = True
+                raise self._not_sent(None)
+
+    def _await_reply(self, result: Future[T], begun: float) -> T:
+        """Wait until `timeout_s` after `begun`. This takes a loop, because `timeout_s` grows while a large body arrives."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                return result.result(begun + self.timeout_s - time.monotonic())
+            if time.monotonic() >= begun + self.timeout_s:
+                raise NoReplyError(no_answer(self.timeout_s))
 
     def request(self, method: str, headers: Mapping[str, str], body: bytes) -> httpx.Response:
         """Send the request, and return the reply once its headers have arrived."""
@@ -246,10 +254,11 @@ class _Exchange(Generic[T]):
         try:
             response = self._pool.handle_request(request)
         except (httpx.NetworkError, httpx.RemoteProtocolError):
+            # The server may have closed a kept connection just now. A GET can safely be repeated (RFC 9112, 9.3.1).
             has_reused_connection = self._has_sent and not self._began_connecting
             if method != "GET" or not has_reused_connection:
                 raise
-            response = self._pool.handle_request(request)  # the server closed a kept connection just now (RFC 9112, 9.3.1)
+            response = self._pool.handle_request(request)
         coding = response.headers.get("content-encoding", "identity")
         if coding.lower() != "identity":
             response.close()
@@ -283,21 +292,28 @@ class _Exchange(Generic[T]):
         try:
             yield
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
-            if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
-                raise ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})") from error
-            is_invalid_url = not isinstance(error, httpx.HTTPError)
-            could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
-            is_timeout = isinstance(error, httpx.TimeoutException)
-            if is_invalid_url or could_not_connect or (self._began_connecting and not self._has_sent):
-                raise self._not_sent(None if is_timeout else error) from error
-            raise NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error)) from error
+            raise self._translated(error) from error
+
+    def _translated(self, error: Exception) -> NotSentError | NoReplyError:
+        import httpx  # noqa: PLC0415
+
+        if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
+            return ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})")
+        is_invalid_url = not isinstance(error, httpx.HTTPError)
+        could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
+        failed_before_sending = self._began_connecting and not self._has_sent
+        is_timeout = isinstance(error, httpx.TimeoutException)
+        if is_invalid_url or could_not_connect or failed_before_sending:
+            return self._not_sent(None if is_timeout else error)
+        return NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error))
 
     def _not_sent(self, error: Exception | None) -> NotSentError:
         """Return why the request was not sent. `error` is None after a timeout."""
         via = "" if self._proxy is None else " (through the proxy of HTTPS_PROXY; see also NO_PROXY)"
         if error is None:
             return ConnectTimeoutError(f"no connection in {_seconds(self.connect_timeout_s)} s{via}")
-        if isinstance(cause := cause_of(error), socket.gaierror) and not via:
+        cause = cause_of(error)
+        if isinstance(cause, socket.gaierror) and self._proxy is None:  # with a proxy, the unknown name is the proxy's
             return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
         return NotSentError(self._reason(error) + via)
 
@@ -339,4 +355,5 @@ def no_answer(timeout_s: float) -> str:
 
 def _seconds(seconds: float) -> str:
     """Format seconds to three significant digits."""
-    return f"{float(f'{seconds:.3g}'):g}"  # the second format avoids an exponent, as in 1.2e+03
+    rounded = float(f"{seconds:.3g}")
+    return f"{rounded:g}"  # the second format avoids an exponent, as in 1.2e+03

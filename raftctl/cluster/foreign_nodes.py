@@ -41,7 +41,7 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
     if not formed_and_valid(statuses):
         return {}
     name, cluster_id = _expected_cluster(statuses, meant)
-    is_reached = any(status.cluster_id == cluster_id for status in statuses.values())
+    does_expected_answer = any(status.cluster_id == cluster_id for status in statuses.values())
     errors: dict[str, CtlError] = {}
     for url, status in statuses.items():
         mismatch = _mismatch(status, name, cluster_id)
@@ -51,7 +51,7 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
             message = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
             errors[url] = SupersededError("other_cluster", message, hint=superseded.advice)
         else:
-            hint = _remedy(url, status, name, cluster_id if is_reached else None)
+            hint = _remedy(url, status, name, cluster_id if does_expected_answer else None)
             errors[url] = CtlError("other_cluster", mismatch, hint=hint)
     return errors
 
@@ -87,13 +87,15 @@ def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> 
     Args:
         cluster_id: The id of the expected cluster, or None if no node of that cluster answers.
     """
-    drop = f"otherwise remove {url} from the context"
-    if not status.membership.configs:
-        return Advice(f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {name!r}", drop)
+    or_remove = f"otherwise remove {url} from the context"
+    is_empty = not status.membership.configs
+    if is_empty:
+        correct = f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {name!r}"
+        return Advice(correct, or_remove)
     if cluster_id is None:
         use = Advice("if that is the right cluster now, as after a recovery", Command("context use", NAME))
         return Advice(
-            "keep the node's data", use, f'if the context sets cluster-id, change it to "{status.cluster_id}"', drop
+            "keep the node's data", use, f'if the context sets cluster-id, change it to "{status.cluster_id}"', or_remove
         )
     if status.cluster == name:
         site = site_of(status)
@@ -106,14 +108,15 @@ def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> 
             site.fit(EngineCommand("new-cluster", config="node.toml", join=cluster_id)),
         )
     return Advice(
-        f"if it is meant for this cluster: back up cluster {status.cluster!r} and remove the node from it first", drop
+        f"if it is meant for this cluster: back up cluster {status.cluster!r} and remove the node from it first", or_remove
     )
 
 
 def formed_and_valid(statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus]:
     """Return the nodes of formed clusters. Nodes of a replaced cluster count only if no other node answers."""
     formed = {url: status for url, status in statuses.items() if status.cluster_id}
-    return {url: status for url, status in formed.items() if not status.is_superseded} or formed
+    not_replaced = {url: status for url, status in formed.items() if not status.is_superseded}
+    return not_replaced or formed
 
 
 def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, CtlError]:
@@ -121,34 +124,33 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
     membership = _membership(statuses)
     member_at = {address.management.rstrip("/"): node_id for node_id, address in membership.nodes.items()}
 
-    def rank(url: str) -> tuple[bool, bool]:
-        """Return a sort key that puts the real member first: its incarnation is known, or it answers at the
-        member's address.
-        """
+    def real_members_first(url: str) -> tuple[bool, bool]:
+        """Return a sort key. A known incarnation counts most, and then an answer at the member's own address."""
         is_member = _is_member(membership, statuses[url])
         is_at_own_address = member_at.get(url) == statuses[url].node_id
         return not is_member, not is_at_own_address
 
+    used_ids = [*membership.nodes, *(status.node_id for status in statuses.values())]
+    unused_id = max(used_ids, default=0) + 1
     errors: dict[str, CtlError] = {}
-    accepted: dict[int, str] = {}  # the URL that counts for each node id
-    unused_id = max([*membership.nodes, *(status.node_id for status in statuses.values())], default=0) + 1
-    for url in sorted(statuses, key=rank):
+    accepted_urls: dict[int, str] = {}  # the URL that counts for each node id
+    for url in sorted(statuses, key=real_members_first):
         status = statuses[url]
         node = status.node_id
-        expected = member_at.get(url, node)
-        is_at_address_of_another = expected != node
-        if node in accepted:
-            if _are_one(status, statuses[accepted[node]]):
-                continue
-            message = f"answers as a second node {node}, besides {accepted[node]}"
-        elif is_at_address_of_another and not _is_member(membership, status):
-            message = f"answers as node {node}, but is the address of node {expected}"
+        owner = member_at.get(url, node)  # the member that should answer at this URL
+        if node in accepted_urls:
+            if not _are_one(status, statuses[accepted_urls[node]]):
+                message = f"answers as a second node {node}, besides {accepted_urls[node]}"
+                errors[url] = _wrong_id(message, right_id=unused_id if owner == node else owner)
+        elif owner != node and not _is_member(membership, status):
+            errors[url] = _wrong_id(f"answers as node {node}, but is the address of node {owner}", right_id=owner)
         else:
-            accepted[node] = url
-            continue
-        right_id = expected if is_at_address_of_another else unused_id
-        errors[url] = CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {right_id}")
+            accepted_urls[node] = url
     return errors
+
+
+def _wrong_id(message: str, *, right_id: int) -> CtlError:
+    return CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {right_id}")
 
 
 def _membership(statuses: Mapping[str, NodeStatus]) -> Membership:

@@ -159,28 +159,37 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
 
 def _agreed_events(lines: Sequence[_Line], requests: Sequence[_Request]) -> list[Event]:
     """Return the elections and the changes of members, each with the operator who asked for it."""
-    done = [(begin, end) for begin, end in requests if end is not None and end.status < 300]
-    elections = _requested_terms(done)
-    changes = [(begin, end) for begin, end in done if "/membership/" in begin.path or begin.path.endswith("-revert")]
+    succeeded = [(begin, end) for begin, end in requests if end is not None and end.status < 300]
+    request_by_term = _requested_terms(succeeded)
+    member_requests = [(begin, end) for begin, end in succeeded if _may_change_members(begin.path)]
     events = []
-    for line in _agreed(lines):
-        if line.index:  # an election has no index
-            # The change belongs to a request that was in progress on the same node at that time.
-            during = [begin for begin, end in changes if begin.node == line.node and begin.at <= line.at <= end.at]
-            events.append(_with_operator(_members(line), during[-1] if during else None))
+    for line in _one_line_per_event(lines):
+        is_election = not line.index
+        if is_election:
+            may_be_requested = line.cause in {"transfer", "requested", ""}  # a follower's line has an empty cause
+            events.append(_with_operator(_election(line), request_by_term.get(line.term) if may_be_requested else None))
         else:
-            may_be_requested = line.cause in {"transfer", "requested", ""}
-            events.append(_with_operator(_election(line), elections.get(line.term) if may_be_requested else None))
+            events.append(_with_operator(_change_of_members(line), _request_in_progress(line, member_requests)))
     return events
 
 
-def _requested_terms(done: Iterable[tuple[_Line, _Line]]) -> dict[int, _Line]:
+def _may_change_members(path: str) -> bool:
+    return "/membership/" in path or path.endswith("-revert")
+
+
+def _request_in_progress(line: _Line, requests: Iterable[tuple[_Line, _Line]]) -> _Line | None:
+    """Return the `begin` line of the latest request that the node was serving when it wrote `line`."""
+    in_progress = [begin for begin, end in requests if begin.node == line.node and begin.at <= line.at <= end.at]
+    return in_progress[-1] if in_progress else None
+
+
+def _requested_terms(succeeded: Iterable[tuple[_Line, _Line]]) -> dict[int, _Line]:
     """Return the first request that led to each term.
 
     An election is requested at one node and may be won by another, so the term in the reply links the two.
     """
     first_requests: dict[int, _Line] = {}
-    for begin, end in done:
+    for begin, end in succeeded:
         term = end.effective.get("term")
         if begin.path.endswith(("/elect", "/transfer-leader")) and isinstance(term, int):
             first_requests.setdefault(term, begin)
@@ -194,43 +203,47 @@ def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
         if _is_noise(request.begin, request.end):
             continue
         is_typed = MARK in request.begin.command and not request.begin.run
-        groups.setdefault(request.begin.command if is_typed else request.begin.id, []).append(request)
+        key = request.begin.command if is_typed else request.begin.id
+        groups.setdefault(key, []).append(request)
     return list(groups.values())
 
 
-def _agreed(lines: Sequence[_Line]) -> list[_Line]:
+def _one_line_per_event(lines: Sequence[_Line]) -> list[_Line]:
     """Return one line for each election and change of members, in the order of the log."""
-    agreed: dict[tuple[int, int], _Line] = {}
-    # The first line of an event counts, so the leader's own lines are sorted to the front.
-    for line in sorted(lines, key=lambda line: (line.node != line.leader, line.at)):
+    by_position: dict[tuple[int, int], _Line] = {}
+    leaders_first = sorted(lines, key=lambda line: (line.node != line.leader, line.at))
+    for line in leaders_first:
         if line.event in _AGREED:
-            agreed.setdefault((line.term, line.index), line)
-    return [line for _place, line in sorted(agreed.items(), key=lambda item: item[0])]
+            by_position.setdefault((line.term, line.index), line)
+    return [by_position[position] for position in sorted(by_position)]
 
 
 def clock_conflicts(logs: Iterable[Iterable[Mapping[str, object]]], tolerance_s: float) -> list[ClockConflict]:
-    """Return the places at which time goes backwards.
-
-    Times are compared within the log of one node, from one leader's record to the next leader's record, and
-    from a leader's record to a follower's record. A follower may record an event late, which is no conflict.
-    """
-    of_nodes = [list(_readable(log)) for log in logs]
-    sightings = [line for log in of_nodes for line in log if line.event in _AGREED]
-    of_leaders = {(line.term, line.index): line for line in _agreed(sightings) if line.node == line.leader}
-
-    # In each pair, the first line is known to have been written before the second.
-    pairs = [pair for log in of_nodes for pair in itertools.pairwise(log)]
-    pairs += itertools.pairwise(of_leaders.values())
-    for line in sightings:
-        if of_leader := of_leaders.get((line.term, line.index)):
-            pairs.append((of_leader, line))
-
+    """Return the places at which time goes backwards by more than `tolerance_s`."""
     conflicts = []
-    for earlier, later in pairs:
+    for earlier, later in _pairs_in_known_order([list(_readable(log)) for log in logs]):
         with suppress(ValueError, TypeError):  # the line was edited
-            if (datetime.fromisoformat(earlier.at) - datetime.fromisoformat(later.at)).total_seconds() > tolerance_s:
+            backwards = datetime.fromisoformat(earlier.at) - datetime.fromisoformat(later.at)
+            if backwards.total_seconds() > tolerance_s:
                 conflicts.append(ClockConflict(earlier.at, earlier.node, later.at, later.node))
     return list(dict.fromkeys(conflicts))
+
+
+def _pairs_in_known_order(logs: Sequence[Sequence[_Line]]) -> Iterator[tuple[_Line, _Line]]:
+    """Yield pairs of lines of which the first is known to have been written before the second.
+
+    The order is known within the log of one node, from one leader's record to the next leader's record, and
+    from a leader's record to a follower's record of the same event. A follower may record an event late, so
+    its record says nothing about later events on other nodes.
+    """
+    for log in logs:
+        yield from itertools.pairwise(log)
+    records = [line for log in logs for line in log if line.event in _AGREED]
+    leader_records = {(line.term, line.index): line for line in _one_line_per_event(records) if line.node == line.leader}
+    yield from itertools.pairwise(leader_records.values())
+    for line in records:
+        if leader_record := leader_records.get((line.term, line.index)):
+            yield leader_record, line
 
 
 def revoked_names(logs: Iterable[Iterable[Mapping[str, object]]]) -> frozenset[str]:
@@ -250,8 +263,10 @@ def _owners(credentials: Iterable[str]) -> set[str]:
 def removed_nodes(logs: Iterable[Iterable[Mapping[str, object]]]) -> set[int]:
     """Return the nodes that a change of members has removed, and that no later change has added again."""
     removed: set[int] = set()
-    for line in _agreed([line for log in logs for line in _readable(log)]):
-        removed = {*removed, *line.voters_before, *line.learners_before} - {*line.voters, *line.learners}
+    for line in _one_line_per_event([line for log in logs for line in _readable(log)]):
+        members_before = {*line.voters_before, *line.learners_before}
+        members_after = {*line.voters, *line.learners}
+        removed = (removed | members_before) - members_after
     return removed
 
 
@@ -279,15 +294,16 @@ def _election(line: _Line) -> Event:
     return Event(at=line.at, kind="election", node=line.leader, what=what, cause=cause, term=line.term)
 
 
-def _members(line: _Line) -> Event:
-    before = {*line.voters_before, *line.learners_before}
-    now = {*line.voters, *line.learners}
+def _change_of_members(line: _Line) -> Event:
+    voters, learners = set(line.voters), set(line.learners)
+    voters_before, learners_before = set(line.voters_before), set(line.learners_before)
+    members_before = voters_before | learners_before
     changes = {
-        "added as learner": set(line.learners) - before,
-        "promoted": set(line.voters) - set(line.voters_before),
-        "demoted": (set(line.learners) & set(line.voters_before)) - set(line.voters),
-        "began to catch up with a new data directory": (set(line.learners) & set(line.voters)) - set(line.learners_before),
-        "removed": before - now,
+        "added as learner": learners - members_before,
+        "promoted": voters - voters_before,
+        "demoted": (learners & voters_before) - voters,
+        "began to catch up with a new data directory": (learners & voters) - learners_before,
+        "removed": members_before - (voters | learners),
         "given a new address": line.moved,
         "admitted with a new data directory": line.readmitted,
     }
@@ -306,11 +322,10 @@ def _is_noise(begin: _Line, end: _Line | None) -> bool:
 def _action(requests: Sequence[_Request]) -> Event:
     """Return the event for the requests of one command."""
     first = requests[0].begin
-    # A request that a node has refused with `not_leader` counts only if all were refused in this way.
-    served = [one for one in requests if one.end is None or one.end.code != "not_leader"] or requests
-    typed = first.command.rpartition(MARK)[0] or first.command
+    served = _served(requests)
+    typed = first.command.rpartition(MARK)[0] or first.command  # without the id of the invocation
     is_step = bool(first.run) and MARK in first.command
-    what = typed if typed and not is_step else _described(first)
+    what = _described(first) if is_step or not typed else typed
     if what == typed and _leaves_nodes_unnamed(typed, first.path):
         nodes = sorted({request.begin.node for request in served})
         what += f" on {node_list(nodes)}"
@@ -323,6 +338,12 @@ def _action(requests: Sequence[_Request]) -> Event:
         command=typed if is_step else None,
     )
     return _with_operator(event, first)
+
+
+def _served(requests: Sequence[_Request]) -> Sequence[_Request]:
+    """Return the requests that no node has refused with `not_leader`, or all requests if each was refused in this way."""
+    not_redirected = [request for request in requests if request.end is None or request.end.code != "not_leader"]
+    return not_redirected or requests
 
 
 def _leaves_nodes_unnamed(typed: str, path: str) -> bool:
@@ -377,20 +398,28 @@ def _local_events(lines: Iterable[_Line]) -> Iterator[Event]:
 
 
 def _changes_of_access(lines: Iterable[_Line]) -> Iterator[Event]:
-    """Yield one event for the nodes that loaded the same change of their files.
-
-    The lines of one change form a *round*. If a node loads the same change again, a new round begins.
-    """
-    rounds_by_change: dict[str, list[list[_Line]]] = {}
+    """Yield one event for the nodes that loaded the same change of their files."""
+    lines_by_change: dict[str, list[_Line]] = {}
     for line in lines:
         if line.event == "access":
-            changes = {"granted": line.granted, "revoked": line.revoked, "refused the certificate": line.refuse}
-            what = "; ".join(f"{verb} {listed(names)}" for verb, names in changes.items() if names)
-            rounds = rounds_by_change.setdefault(what, [[]])
-            if line.node in {one.node for one in rounds[-1]}:
-                rounds.append([])
-            rounds[-1].append(line)
-    for what, rounds in rounds_by_change.items():
-        for same in rounds:
-            nodes = node_list(sorted(one.node for one in same))
-            yield Event(at=same[0].at, kind="action", node=same[0].node, what=f"{nodes} {what}", outcome="done")
+            lines_by_change.setdefault(_access_text(line), []).append(line)
+    for change, lines_of_change in lines_by_change.items():
+        for round_lines in _rounds(lines_of_change):
+            first = round_lines[0]
+            nodes = node_list(sorted(line.node for line in round_lines))
+            yield Event(at=first.at, kind="action", node=first.node, what=f"{nodes} {change}", outcome="done")
+
+
+def _access_text(line: _Line) -> str:
+    changes = {"granted": line.granted, "revoked": line.revoked, "refused the certificate": line.refuse}
+    return "; ".join(f"{verb} {listed(names)}" for verb, names in changes.items() if names)
+
+
+def _rounds(lines: Iterable[_Line]) -> list[list[_Line]]:
+    """Split the lines of equal changes into rounds. If a node loads the same change again, a new round begins."""
+    rounds: list[list[_Line]] = [[]]
+    for line in lines:
+        if any(earlier.node == line.node for earlier in rounds[-1]):
+            rounds.append([])
+        rounds[-1].append(line)
+    return rounds

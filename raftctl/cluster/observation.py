@@ -214,8 +214,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if leader is None:
             return None
         # A node that follows another node in a later term shows that this leader was deposed.
-        followed = [status for status in self.statuses if status.term > leader.term and status.leader is not None]
-        return leader if all(status.leader == leader.node_id for status in followed) else None
+        later_followers = [status for status in self.statuses if status.term > leader.term and status.leader is not None]
+        is_deposed = any(status.leader != leader.node_id for status in later_followers)
+        return None if is_deposed else leader
 
     @property
     def leader_id(self) -> int | None:
@@ -241,19 +242,22 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     @property
     def doubt_of_lost_leader(self) -> str:
         """Why a quorum may have a leader although no leader answers. The text is empty if nothing suggests a leader."""
-        if self.leader is not None or self._silent_leader is None or not self.quorum.reached or self.quorum.unknown:
+        if self.leader is not None or self._silent_leader is None:
+            return ""
+        if not self.quorum.reached or self.quorum.unknown:
             return ""
         return f"the others follow node {self._silent_leader}, which does not answer"
 
     @property
     def doubt_of_lost_quorum(self) -> str:
         """Why writes may be possible although too few voters answer; empty if nothing suggests it."""
-        # etcd's leader resigns soon after it loses its quorum.
-        if self.quorum.is_lost and self.is_etcd and self.leader is not None:
-            return f"node {self.leader.node_id} still leads, so writes may be possible"
-        if self._silent_leader is None or not self.quorum.is_lost:
+        if not self.quorum.is_lost:
             return ""
-        return f"leader {self._silent_leader} does not answer but still has a follower, so writes may be possible"
+        if self.is_etcd and self.leader is not None:  # etcd's leader resigns soon after it loses its quorum
+            return f"node {self.leader.node_id} still leads, so writes may be possible"
+        if self._silent_leader is not None:
+            return f"leader {self._silent_leader} does not answer but still has a follower, so writes may be possible"
+        return ""
 
     @functools.cached_property
     def view(self) -> NodeStatus | None:
@@ -299,12 +303,14 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
         "Just" is half the longest election timeout: several heartbeats, and less than a failure takes to show.
         """
+        if self.absence(node_id) is not Absence.SILENT:
+            return False
         leader = self.leader
-        target = self.replication(node_id)
-        if leader is None or target is None or target.state != Flow.REPLICATE or self.absence(node_id) is not Absence.SILENT:
+        replication = self.replication(node_id)
+        if leader is None or replication is None or replication.state != Flow.REPLICATE:
             return False
         recent_ms = (leader.election_timeout_max_ms or 0) / 2
-        is_recent = target.last_ack_ms_ago is not None and target.last_ack_ms_ago <= recent_ms
+        is_recent = replication.last_ack_ms_ago is not None and replication.last_ack_ms_ago <= recent_ms
         return is_recent and not self.stall(node_id)
 
     def without(self, node_id: int) -> Observation:
@@ -314,12 +320,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def with_leader(self, **fields: object) -> Observation:
         """Return the poll as if the leader had reported these fields."""
-        replace = msgspec.structs.replace
-        nodes = (
-            replace(one, status=replace(one.status, **fields)) if one.status and one.status is self.leader else one
-            for one in self.nodes
-        )
-        return replace(self, nodes=tuple(nodes))
+
+        def changed(row: NodeReport) -> NodeReport:
+            if row.status is None or row.status is not self.leader:
+                return row
+            return msgspec.structs.replace(row, status=msgspec.structs.replace(row.status, **fields))
+
+        return msgspec.structs.replace(self, nodes=tuple(map(changed, self.nodes)))
 
     def stall(self, node_id: int) -> str:
         """Return why a member makes no progress, as the text that follows its name, or an empty string.
@@ -331,8 +338,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         leader = self.leader
         if leader is None:
             return ""
-        own = self.status(node_id)
-        reports_stalled_disk = own is not None and own is not leader and own.has_alarm("disk_stalled")
+        status = self.status(node_id)
+        reports_stalled_disk = status is not None and status is not leader and status.has_alarm("disk_stalled")
         delays_entry = bool(leader.waiting_ms.get(node_id))
         if node_id not in leader.stalled_members and not (reports_stalled_disk and delays_entry):
             return ""
@@ -371,7 +378,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def runs(self, node_id: int) -> bool:
         """Return whether the node answers, its engine runs, and the configuration names its incarnation."""
         status = self.status(node_id)
-        return not (status is None or status.stopped or status.fatal is not None or self.is_new_incarnation(status))
+        if status is None or status.stopped or status.fatal is not None:
+            return False
+        return not self.is_new_incarnation(status)
 
     def is_up(self, node_id: int) -> bool:
         """Return whether the node counts as up, both for the next write and if another node fails."""
@@ -397,16 +406,17 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if status.stopped or status.fatal is not None:
             return Absence.DOWN
         incarnations = self.membership.incarnations.get(node_id, ())
-        # The membership names two incarnations while the second replaces the first.
+        # The membership names two incarnations while the second replaces the first. Meanwhile only the first counts.
         if incarnations and status.incarnation != incarnations[0]:
             return Absence.NOT_ADMITTED
         is_stalled = bool(self.stall(node_id))
         if self.leads(node_id):
             return Absence.STALLED if is_stalled else None
-        target = self.replication(node_id)
-        if status.takes_no_part or (target is not None and target.state == Flow.REVERTED):
+        replication = self.replication(node_id)
+        flow = replication.state if replication is not None else None
+        if status.takes_no_part or flow == Flow.REVERTED:
             return Absence.FENCED
-        if target is not None and target.state == Flow.UNREACHABLE:
+        if flow == Flow.UNREACHABLE:
             return Absence.UNREACHED
         if status.recovering is not None:
             return Absence.RECOVERING
@@ -433,10 +443,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if address is None or report is None or report.status is None:
             return None
         stored = host_and_port(address.management)
-        own = host_and_port(report.status.advertised.management)
-        if stored is None or own is None or stored == host_and_port(report.management):
+        advertised = host_and_port(report.status.advertised.management)
+        reached_at = host_and_port(report.management)
+        if stored is None or advertised is None or stored == reached_at:
             return None
-        return address.management if _are_apart(f"{stored[0]}:{stored[1]}", f"{own[0]}:{own[1]}") else None
+        is_outdated = _are_apart(_joined(*stored), _joined(*advertised))
+        return address.management if is_outdated else None
 
     def listens_elsewhere(self, node_id: int, raft: str) -> bool:
         """Return whether the node answers, and advertises a raft address that certainly differs from `raft`."""
@@ -459,12 +471,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         A wiped voter reports itself as a learner until its log has caught up, so it is called `recovering` instead.
         """
         status = node.status
-        if status is None and node.is_superseded:
-            return "superseded"
-        if status is None and node.is_unknown:
-            return "unknown"
         if status is None:
-            return "misplaced" if node.is_misplaced else "unreachable"
+            return _state_without_status(node)
         if status.state == State.LEARNER and (not status.is_started or self.is_new_incarnation(status)):
             return "blank"
         is_wiped = status.recovering is not None and not status.stopped and self.role(node.node_id) == Role.VOTER
@@ -511,11 +519,14 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def why_behind(self, node_id: int, lag_max: float) -> str:
         """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""
-        if not self.has_caught_up(node_id, lag_max) and self.absence(node_id) is not Absence.STALLED:
-            target = self.replication(node_id)
-            return f"node {node_id} is {target.condition}" if target else f"the leader does not replicate to node {node_id}"
-        stall = self.stall(node_id)  # a node that has caught up may be stalled too
-        return f"node {node_id} {stall}" if stall else ""
+        is_stalled = self.absence(node_id) is Absence.STALLED
+        if is_stalled or self.has_caught_up(node_id, lag_max):
+            stall = self.stall(node_id)  # a node that has caught up may be stalled too
+            return f"node {node_id} {stall}" if stall else ""
+        replication = self.replication(node_id)
+        if replication is None:
+            return f"the leader does not replicate to node {node_id}"
+        return f"node {node_id} is {replication.condition}"
 
     def progress(self, node_id: int) -> tuple[int, ...]:
         """Return values that grow while a node catches up. The node is stuck if none of the values grows."""
@@ -536,8 +547,23 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.leads(node_id):
             return 0
         replication = self.replication(node_id)
-        is_away = self.absence(node_id) in {Absence.SILENT, Absence.DOWN}
-        return None if replication is None or replication.state == Flow.UNREACHABLE or is_away else replication.lag
+        if replication is None or replication.state == Flow.UNREACHABLE:
+            return None
+        if self.absence(node_id) in {Absence.SILENT, Absence.DOWN}:
+            return None
+        return replication.lag
+
+
+def _state_without_status(node: NodeReport) -> str:
+    if node.is_superseded:
+        return "superseded"
+    if node.is_unknown:
+        return "unknown"
+    return "misplaced" if node.is_misplaced else "unreachable"
+
+
+def _joined(host: str, port: int) -> str:
+    return f"{host}:{port}"
 
 
 def _are_apart(one: str, other: str) -> bool:

@@ -64,7 +64,8 @@ def joint_count(observed: Observation, voters: Ids, *, without: Ids = ()) -> Cou
 def _weakest(observed: Observation, sets: Collection[Ids], without: Ids, joining: Ids) -> Count:
     counts = []
     for config in sets:
-        up = sum(node not in without and (node in joining or observed.is_up(node)) for node in config)
+        remaining = [node for node in config if node not in without]
+        up = sum(1 for node in remaining if node in joining or observed.is_up(node))
         needed = majority(len(config))
         counts.append(Count(voters=len(config), needed=needed, up=up, failure_tolerance=up - needed))
     return min(counts, key=lambda one: one.failure_tolerance, default=Count(0, 0, 0, 0))
@@ -102,20 +103,20 @@ def _candidate(observed: Observation, node: int, sets: Collection[Ids], electors
         return Candidate(node, False, (), "is recovering, and does not campaign until it has caught up")
     if status is None or absence is not None:
         return Candidate(node, False, (), str(absence))
-    own = status.last_log or BEFORE_LOG
-    votes = tuple(other for other in electors if other == node or _log_end(observed, other) <= own)
-    can_win = all(len({*config} & {*votes}) >= majority(len(config)) for config in sets)
-    why = f"log up to {index_of(own)}"
+    log_end = status.last_log or BEFORE_LOG
+    votes = tuple(elector for elector in electors if elector == node or _log_needed_for_vote(observed, elector) <= log_end)
+    can_win = all(len(set(config).intersection(votes)) >= majority(len(config)) for config in sets)
+    why = f"log up to {index_of(log_end)}"
     if not can_win:
         why += ", too few votes"
-        if refusing := [other for other in electors if other not in votes]:
+        if refusing := [elector for elector in electors if elector not in votes]:
             why += f"; longer logs: {node_list(refusing)}"
     elif not status.runtime_config.enable_elect:
         why += "; its automatic elections are switched off, so it campaigns only on request"
     return Candidate(node, can_win, votes, why)
 
 
-def _log_end(observed: Observation, node: int) -> LogId:
+def _log_needed_for_vote(observed: Observation, node: int) -> LogId:
     """Return the last entry that a candidate's log must have to get the vote of this node.
 
     A recovering node votes as if it already held the entry up to which it is recovering.
@@ -136,5 +137,6 @@ def holders(observed: Observation, *, without: Ids = ()) -> tuple[int, list[int]
     if leader is None:
         return 0, []
     committed = index_of(leader.committed)
-    have = [leader.node_id] + [node for node, target in observed.targets.items() if index_of(target.matching) >= committed]
-    return committed, sorted(node for node in have if node in observed.membership.voters and node not in without)
+    followers = [node for node, replication in observed.targets.items() if index_of(replication.matching) >= committed]
+    voters = [node for node in (leader.node_id, *followers) if node in observed.membership.voters and node not in without]
+    return committed, sorted(voters)

@@ -53,7 +53,7 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
     """
     config = _config_of(session)
     names = sorted(config.contexts)
-    with ThreadPoolExecutor(max(1, min(AT_ONCE_MAX, len(names)))) as threads:
+    with ThreadPoolExecutor(max_workers=max(1, min(AT_ONCE_MAX, len(names)))) as threads:
         overviews = list(threads.map(lambda name: _overview(session, config, name, judge, timeout), names))
     overviews.sort(key=lambda one: (_WORST_FIRST.index(one.condition), one.context))
     items = [msgspec.to_builtins(one) for one in overviews]
@@ -70,20 +70,8 @@ def _config_of(session: Session) -> ConfigFile:
     Raises:
         CtlError: The configuration has no context, or a credential would be sent to every cluster.
     """
-    given = [name for name in ("context", "endpoint", "token_file", "password_file") if getattr(session.flags, name)]
-    if given:
-        raise usage(
-            f"--all-contexts cannot be combined with --{given[0].replace('_', '-')}",
-            "each context uses its own endpoints and credentials",
-        )
-    if ":" in (session.flags.user or variable("USER") or ""):
-        message = "--all-contexts would send the password in --user or RAFTCTL_USER to every cluster"
-        raise usage(message, "give each context its user and its password-file")
-    for secret in SECRETS:
-        for name in (secret, f"{secret}_FILE"):
-            if variable(name) is not None:
-                hint = f"unset the variable, and give each context its {secret.lower()}-file"
-                raise usage(f"--all-contexts would send the secret of RAFTCTL_{name} to every cluster", hint)
+    _refuse_options_of_one_cluster(session)
+    _refuse_shared_secrets(session)
     if variable("CERT") is not None or session.flags.cert is not None:
         session.output.warn("the client certificate of --cert or RAFTCTL_CERT replaces the certificate of every context")
     config = read_config()
@@ -93,17 +81,38 @@ def _config_of(session: Session) -> ConfigFile:
     return config
 
 
+def _refuse_options_of_one_cluster(session: Session) -> None:
+    for name in ("context", "endpoint", "token_file", "password_file"):
+        if getattr(session.flags, name):
+            option = "--" + name.replace("_", "-")
+            hint = "each context uses its own endpoints and credentials"
+            raise usage(f"--all-contexts cannot be combined with {option}", hint)
+
+
+def _refuse_shared_secrets(session: Session) -> None:
+    """Refuse a secret that is given outside the contexts, because every cluster would receive it."""
+    user = session.flags.user or variable("USER") or ""
+    if ":" in user:  # USER:PASSWORD
+        message = "--all-contexts would send the password in --user or RAFTCTL_USER to every cluster"
+        raise usage(message, "give each context its user and its password-file")
+    for secret in SECRETS:
+        for name in (secret, f"{secret}_FILE"):
+            if variable(name) is not None:
+                hint = f"unset the variable, and give each context its {secret.lower()}-file"
+                raise usage(f"--all-contexts would send the secret of RAFTCTL_{name} to every cluster", hint)
+
+
 def _overview(session: Session, config: ConfigFile, name: str, judge: Judge, timeout: str) -> Overview:
     flags = session.flags
-    own = Session(flags.but(context=name, quiet=True, timeout=flags.timeout or timeout), config)
-    own.timeout_meaning = session.timeout_meaning
-    own.warns_of_credentials = False
+    context_session = Session(flags.but(context=name, quiet=True, timeout=flags.timeout or timeout), config)
+    context_session.timeout_meaning = session.timeout_meaning
+    context_session.warns_of_credentials = False
     try:
-        observed, health = judge(own)
+        observed, health = judge(context_session)
     except CtlError as error:
         return Overview(context=name, condition=Condition.UNREACHABLE, problems=(error.message,))
     finally:
-        own.close()
+        context_session.close()
     return Overview(
         context=name,
         condition=health.condition,

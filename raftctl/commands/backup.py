@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import sys
+from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
@@ -12,9 +13,9 @@ import msgspec
 from raft_engine.common.backup_record import BackupRecord
 from raft_engine.common.paths import is_pipe
 from raftctl.actions import backup_save
-from raftctl.actions.backup_file import BackupFile, Row, opened
+from raftctl.actions.backup_file import BackupFile, Row, Summary, opened
 from raftctl.actions.backup_retention import Retention
-from raftctl.actions.backup_save import Recording, SavePlan, Saver
+from raftctl.actions.backup_save import SavePlan, Saver
 from raftctl.actions.backup_target import PART_SUFFIX, Target, check_part_file
 from raftctl.actions.digest_comparison import compare as compare_digests
 from raftctl.actions.digest_comparison import view_of
@@ -117,7 +118,8 @@ def save(
     if is_stdout and sys.stdout.isatty():
         raise usage("cannot write a backup to a terminal (- means standard output)", "name a file or a directory")
     destination = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
-    for flag, value in (("--keep", keep), ("--keep-within", keep_within), ("--forget", forget)):
+    deleting_options = {"--keep": keep, "--keep-within": keep_within, "--forget": forget}
+    for flag, value in deleting_options.items():
         if value is not None:
             _check_may_delete(flag, target, destination, skip_damaged=skip_damaged)
     if forget is not None and not re.fullmatch(r"[0-9a-f]{8,32}", forget):
@@ -181,12 +183,13 @@ def _compare(session: Session) -> None:
     for node, fix in verdict.damaged.items():
         session.output.warn(f"node {node} reports damage in its data", Advice(fix))
     if verdict.not_comparable:
-        runs = node_list(verdict.not_comparable, "runs a different version, and was", "run a different version, and were")
-        session.output.warn(f"{runs} not compared")
-    if verdict.unknown:
-        session.output.warn(
-            f"{node_list(verdict.unknown, 'does not answer, and was', 'do not answer, and were')} not compared"
+        nodes_were = node_list(
+            verdict.not_comparable, "runs a different version, and was", "run a different version, and were"
         )
+        session.output.warn(f"{nodes_were} not compared")
+    if verdict.unknown:
+        nodes_were = node_list(verdict.unknown, "does not answer, and was", "do not answer, and were")
+        session.output.warn(f"{nodes_were} not compared")
 
 
 def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
@@ -217,12 +220,13 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, destination: Targ
         *(f"deleted: {printable(str(path))}" for path in saved.removed),
     ]
     if plan.keep.is_limited:
-        for cluster_id, count in saved.others.items():
-            short = cluster_id[:8]
-            view.append(
-                f"also kept: {counted(count, 'backup')} of an earlier cluster {short} (--forget {short} deletes them)"
-            )
+        view += [_also_kept(cluster_id, count) for cluster_id, count in saved.others.items()]
     session.output.show(kind.document, saved.data, view, names=[saved.path])
+
+
+def _also_kept(cluster_id: str, count: int) -> str:
+    short_id = cluster_id[:8]
+    return f"also kept: {counted(count, 'backup')} of an earlier cluster {short_id} (--forget {short_id} deletes them)"
 
 
 @timeout_means(30.0)
@@ -240,23 +244,28 @@ def verify(
             verify_snapshot(session, stream, name, record=record)
             return
         summary = BackupFile(stream, name).read_to_the_end()
-    recording = Recording(is_recorded=False)
+    is_recorded = False
     if record:
         _require_same_cluster(session, summary.about.cluster_id, name)
-    if record and not session.flags.dry_run:
-        recording = backup_save.record(session, summary, "standard input" if is_pipe(file) else str(file.absolute()))
-        if recording.failure:
-            session.output.warn(f"the backup is intact, but not recorded in the cluster: {recording.failure}")
-            session.exit_code = ExitCode.DEGRADED
+        if not session.flags.dry_run:
+            is_recorded = _record_verified(session, summary, file)
     backup_save.name_left_out(session, summary.about)
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
-    if recording.is_recorded:
+    if is_recorded:
         session.output.note("recorded in the cluster as its last backup")
-    changed = record if session.flags.dry_run else recording.is_recorded
-    session.output.show(
-        "backup", {**summary.data, "recorded": recording.is_recorded, "changed": changed}, view, names=[summary.sha256]
-    )
+    changed = record if session.flags.dry_run else is_recorded  # a dry run reports what it would change
+    data = {**summary.data, "recorded": is_recorded, "changed": changed}
+    session.output.show("backup", data, view, names=[summary.sha256])
+
+
+def _record_verified(session: Session, summary: Summary, file: Path) -> bool:
+    """Record an intact backup in the cluster, and return whether it is recorded. A failure sets the exit code."""
+    recording = backup_save.record(session, summary, "standard input" if is_pipe(file) else str(file.absolute()))
+    if recording.failure:
+        session.output.warn(f"the backup is intact, but not recorded in the cluster: {recording.failure}")
+        session.exit_code = ExitCode.DEGRADED
+    return recording.is_recorded
 
 
 def _require_same_cluster(session: Session, cluster_id: str, name: str) -> None:
@@ -286,21 +295,26 @@ def list_keys(
         for row in backup.rows():
             if session.output.is_unread:
                 return
-            if not row.key.startswith(wanted) or row.revision <= after:
+            is_selected = row.key.startswith(wanted) and row.revision > after
+            if not is_selected:
                 continue
             is_committed = row.revision <= committed.index
             has_unconfirmed |= not is_committed
             item = {**_item(row), "committed": is_committed}
             if is_one_document:
                 items.append(item)
-                continue
-            mark = " " if is_committed else "?"
-            line = f"{row.revision:12}{mark} {len(row.value):9}  {printable(_shown(row.key))}"
-            session.output.show_one_of_many("backup-key", item, line, name=_shown(row.key))
+            else:
+                line = _key_line(row, is_committed=is_committed)
+                session.output.show_one_of_many("backup-key", item, line, name=_shown(row.key))
     if has_unconfirmed and session.output.for_people:
         session.output.note("? marks a write that may never have been committed")
     if is_one_document:
         session.output.show("backup-keys", {"items": items}, [])
+
+
+def _key_line(row: Row, *, is_committed: bool) -> str:
+    mark = " " if is_committed else "?"
+    return f"{row.revision:12}{mark} {len(row.value):9}  {printable(_shown(row.key))}"
 
 
 def _item(row: Row) -> dict[str, Any]:
@@ -328,19 +342,10 @@ def get(
     Exit codes: 13 no such key, 14 the backup is damaged.
     """
     wanted = typed_bytes(key)
-    found: Row | None = None
-    damage: CtlError | None = None
     with opened(file) as (stream, name):
         backup = BackupFile(stream, name)
         backup.require_keys()
-        try:
-            for row in backup.rows():
-                if row.key == wanted:
-                    found = row
-        except CtlError as error:
-            if found is None:
-                raise
-            damage = error
+        found, damage = _look_up(backup, wanted)
     if found is None:
         raise CtlError("key_not_found", f"{name} has no key {key}")
     if damage is not None:
@@ -351,6 +356,31 @@ def get(
         return
     data = {**_item(found), "value_base64": base64.b64encode(found.value).decode()}
     session.output.show("backup-value", data, [], names=[key])
+
+
+class _Lookup(NamedTuple):
+    """The row of a key, if the backup has one, and the damage that was met after that row, if any."""
+
+    row: Row | None
+    damage: CtlError | None
+
+
+def _look_up(backup: BackupFile, key: bytes) -> _Lookup:
+    """Find a key, and read on to the end of the backup, so that later damage is noticed too.
+
+    Raises:
+        CtlError: The backup is damaged before the key is found.
+    """
+    found: Row | None = None
+    try:
+        for row in backup.rows():
+            if row.key == key:
+                found = row
+    except CtlError as error:
+        if found is None:
+            raise
+        return _Lookup(found, damage=error)
+    return _Lookup(found, damage=None)
 
 
 def status(

@@ -10,12 +10,13 @@ from raftctl.actions.backup_file import require_file
 from raftctl.actions.new_cluster import RestorePlan, choose_context, plan_restore, upload_backup
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, HOST, URL, Advice, Command
+from raftctl.cluster.models import Address
 from raftctl.commands.etcd_restore import restore_etcd
 from raftctl.commands.member_addresses import ask_members, urls_of
 from raftctl.commands.options import argument, option
 from raftctl.config.settings import Engine
 from raftctl.deadline import timeout_means
-from raftctl.errors import usage
+from raftctl.errors import CtlError, usage
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.recover_finish import FinishRecovery, GrowParams
 from raftctl.runbook.etcd.restore_plan import BUMP
@@ -50,19 +51,11 @@ def restore(
     restore the backup a second time.
     """
     if session.settings.engine is Engine.ETCD:
-        has_file = file is not None
-        if has_file == from_survivor:  # both, or neither
-            hint = Advice(
-                Command("backup restore", FILE), "after a lost quorum", Command("backup restore", from_survivor=True)
-            )
-            raise usage("pass either a snapshot file or --from-survivor", hint)
+        _require_one_source(file, from_survivor=from_survivor)
         restore_etcd(session, file, member or [], driver=driver, program=etcdutl, bump=bump_revision or BUMP)
         return
     if file is None or not member:
-        onto_empty = Command("backup restore", FILE, member=URL)
-        into_running = Command("backup restore-keys", help=True)
-        hint = Advice("for empty nodes", onto_empty, "for a running cluster", into_running)
-        raise usage(f"missing {'option --member' if file else 'argument FILE'}", hint)
+        raise _missing("argument FILE" if file is None else "option --member")
     require_file(file)
     choose_context(session, urls_of(member))
     members = ask_members(session, member)
@@ -77,18 +70,36 @@ def restore(
             Advice("to see the difference", Command("backup restore-keys", file, all=True, dry_run=True)),
         )
     if len(members) > 1:
-        session.override_flags(yes=True, override=())  # the confirmed plan has already named these steps
-        params = GrowParams(
-            cluster_id=plan.cluster_id,
-            first=plan.first,
-            members=members,
-            timeout_s=session.timeout_s,
-            has_timeout=session.has_timeout,
-        )
-        start(session, FinishRecovery(params))
-        return
-    session.pin_context(observed)
-    _show_new_cluster(session, plan, observed.membership.voters)
+        _add_other_members(session, plan, members)
+    else:
+        session.pin_context(observed)
+        _show_new_cluster(session, plan, observed.membership.voters)
+
+
+def _require_one_source(file: Path | None, *, from_survivor: bool) -> None:
+    sources = [file is not None, from_survivor]
+    if sources.count(True) != 1:
+        hint = Advice(Command("backup restore", FILE), "after a lost quorum", Command("backup restore", from_survivor=True))
+        raise usage("pass either a snapshot file or --from-survivor", hint)
+
+
+def _missing(parameter: str) -> CtlError:
+    onto_empty = Command("backup restore", FILE, member=URL)
+    into_running = Command("backup restore-keys", help=True)
+    return usage(f"missing {parameter}", Advice("for empty nodes", onto_empty, "for a running cluster", into_running))
+
+
+def _add_other_members(session: Session, plan: RestorePlan, members: dict[int, Address]) -> None:
+    """Grow the new cluster from its first node, with the runbook that also finishes a recovery."""
+    session.override_flags(yes=True, override=())  # the confirmed plan has already named these steps
+    params = GrowParams(
+        cluster_id=plan.cluster_id,
+        first=plan.first,
+        members=members,
+        timeout_s=session.timeout_s,
+        has_timeout=session.has_timeout,
+    )
+    start(session, FinishRecovery(params))
 
 
 def _show_new_cluster(session: Session, plan: RestorePlan, voters: Sequence[int]) -> None:

@@ -84,11 +84,11 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
         observed = session.observe_with_leader()
         cluster = observed.cluster
         session.check_name(cluster)
-        if backup.about.cluster != cluster and session.flags.confirm is None:
+        is_confirmed = session.flags.confirm is not None
+        if backup.about.cluster != cluster and not is_confirmed:
             message = f"the backup is of cluster {backup.about.cluster}, but this is cluster {cluster}"
-            raise CtlError(
-                "confirmation_mismatch", message, unchanged=True, hint=f"if that is intended, add --confirm {cluster}"
-            )
+            hint = f"if that is intended, add --confirm {cluster}"
+            raise CtlError("confirmation_mismatch", message, unchanged=True, hint=hint)
         history = history_of(backup.about, observed.of_members, replays=request.after is not None)
         return Planner(session, backup, request, history).plan(cluster, changes)
 
@@ -96,22 +96,28 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
 def _carry_out(session: Session, plan: RestorePlan) -> None:
     writer = KeyWriter(session)
     writer.apply(plan.changes, f"backup restore-keys: {plan.what}", "restored")
+    _show_result(session, plan, writer)
+
+
+def _show_result(session: Session, plan: RestorePlan, writer: KeyWriter) -> None:
+    """Show what was restored. If any key was skipped, the exit code is 10."""
     raced = writer.raced
     skipped = [raced, plan.keys[Fate.KEPT], plan.keys[Fate.UNCONFIRMED]]
-    names = [name for keys in skipped for name in keys.names]
-    count = sum(keys.count for keys in skipped)
+    skipped_names = [name for keys in skipped for name in keys.names]
+    skipped_count = sum(keys.count for keys in skipped)
     data = {
         **plan.details,
         "written": writer.written,
         "deleted": writer.deleted,
-        "skipped": names,
-        "skipped_count": count,
+        "skipped": skipped_names,
+        "skipped_count": skipped_count,
         "changed": bool(writer.written or writer.deleted),
     }
     headline = f"restored: {counted(writer.written, 'key')}"
     if writer.deleted:
         headline += f", deleted: {writer.deleted:,}"
     details = [raced.line("skipped (changed by a client in the meantime)"), *plan.remarks] if raced.count else plan.steps
-    if count:
+    if skipped_count:
         session.exit_code = ExitCode.DEGRADED
-    session.output.show("backup-restored", data, [headline, *(Labelled("  ", line) for line in details)], names=names)
+    indented = [Labelled("  ", line) for line in details]
+    session.output.show("backup-restored", data, [headline, *indented], names=skipped_names)
