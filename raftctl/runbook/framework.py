@@ -68,7 +68,7 @@ import functools
 import hashlib
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, ClassVar, Final, TypeVar, get_type_hints
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar, get_type_hints
 
 import msgspec
 
@@ -250,7 +250,9 @@ class Runbook(abc.ABC):
         if not self.rebuilds or self.node is None:
             return False
         status = observed.status(self.node)
-        if status is None or status.is_damaged or (observed.is_etcd and status.alarms):
+        if status is None or status.is_damaged:
+            return False
+        if observed.is_etcd and status.alarms:
             return False
         return status.leader is not None and observed.is_up(status.node_id)
 
@@ -314,6 +316,18 @@ class Runbook(abc.ABC):
         """Return the receipt for people."""
 
 
+class _Action(NamedTuple):
+    """A step or an undo in progress: how messages name it, and the rules that `Run.guard` checks."""
+
+    what: str
+    rules: Rules | None
+
+
+class _FailedUndo(NamedTuple):
+    step: Step
+    error: CtlError
+
+
 class Run:
     """One run of a runbook, as this process executes it. Steps get it as their argument.
 
@@ -351,13 +365,14 @@ class Run:
         self._step = ""
         self._title = "Check the driver"
         """What the run is doing. Before its first step, a run only tries its tools."""
-        self._guarded: tuple[str, Rules | None] = ("", None)
-        """The step or undo in progress: how messages name it, and the rules that `guard` checks."""
+        self._action = _Action(what="", rules=None)
         self.sources: Collection[int] = ()
         """The nodes whose data this process has accepted as the source of a rebuild."""
         state_type: type[State] = get_type_hints(type(runbook))["state"]
-        self.state = runbook.state = state_of(progress.facts, state_type)
+        self.state = state_of(progress.facts, state_type)
+        runbook.state = self.state
         self._saved = facts_of(runbook.state)
+        """The state as the journal has it, from which `_unsaved` tells the changes."""
 
     def has_begun(self, step: str) -> bool:
         return step in self.progress.begun
@@ -465,21 +480,13 @@ class Run:
             self.output.note(self.output.tone(title, Tone.STRONG))
 
     def remember(self, outcome: str = "unfinished") -> None:
-        """Record the run in the cluster, if it has taken over another run or counts as a repair (see `past_runs.py`).
-
-        A repair counts once it has begun to change something. Without a change, it counts only if it ends as
-        `done` or `digest_mismatch`. Only the holder of the lock may write the record, so a run that takes no lock
-        is never recorded. An unfinished run is recorded only while it holds the lock and has not stopped writes.
-        """
+        """Record the run in the cluster, if it has taken over another run or counts as a repair (see `past_runs.py`)."""
         runbook = self.runbook
         state = self.state
-        counts_as_repair = state.is_attempt or (state.repairs and outcome in {"done", "digest_mismatch"})
+        counts_as_repair = self._counts_as_repair(outcome)
         if not state.took_over and not counts_as_repair:
             return
-        if isinstance(self._lock, NoLock):
-            return
-        can_write_now = self._lock.is_held and not runbook.has_stopped_writes(self)
-        if outcome == "unfinished" and not can_write_now:
+        if not self._may_record(outcome):
             return
         entry = PastRun(
             run=self.run_id,
@@ -492,6 +499,19 @@ class Run:
             repaired=runbook.node if counts_as_repair else None,
         )
         remember(self.session, entry)
+
+    def _counts_as_repair(self, outcome: str) -> bool:
+        """Return whether a repair has begun to change something, or has ended as `done` or `digest_mismatch`."""
+        if self.state.is_attempt:
+            return True
+        return self.state.repairs and outcome in {"done", "digest_mismatch"}
+
+    def _may_record(self, outcome: str) -> bool:
+        """Return whether the run may write its record to the cluster, which only the holder of the lock may do."""
+        if isinstance(self._lock, NoLock):
+            return False
+        can_write_now = self._lock.is_held and not self.runbook.has_stopped_writes(self)
+        return can_write_now or outcome != "unfinished"
 
     # -- waiting -----------------------------------------------------------------------------------
 
@@ -508,21 +528,25 @@ class Run:
                 `guard`.
         """
         again = poll(seconds, every_s)
-        due = Deadline(_GUARD_EVERY_S)
+        next_guard = Deadline(_GUARD_EVERY_S)
 
         def again_with_lock() -> bool:
             if self._lock.is_taken:
                 self._lock.keep()
-            if guarded and due.is_over:
-                try:
-                    self.guard()
-                except CtlError:
-                    self.output.say("do not carry out the request above: it is no longer safe")
-                    raise
-                due.restart()
+            if guarded and next_guard.is_over:
+                self._guard_request()
+                next_guard.restart()
             return again()
 
         return again_with_lock
+
+    def _guard_request(self) -> None:
+        """Check the rules while a person is asked to act, and withdraw the request if that fails."""
+        try:
+            self.guard()
+        except CtlError:
+            self.output.say("do not carry out the request above: it is no longer safe")
+            raise
 
     def wait(self, holds: Callable[[], T | None], seconds: float, otherwise: str, *, guarded: bool = False) -> T:
         """Poll until `holds()` returns a true value, and return that value.
@@ -586,7 +610,7 @@ class Run:
         Raises:
             CtlError: `refused` if a rule does not hold.
         """
-        what, rules = self._guarded
+        what, rules = self._action
         assert rules is not None, f"{what} stops, wipes, overwrites or removes, so it must declare its rules"
         findings = self.judge(rules)
         if (error := refusal(findings, what)) is not None:
@@ -594,20 +618,18 @@ class Run:
             reasons = "; ".join(str(one) for one in findings if one.verdict.refuses)
             raise restated(error, error.code, f"a check failed before {what}: {reasons}")
         for one in findings:
-            if one.rule == "quorum-stays" and one.verdict is not Verdict.OK and str(one) not in self.output.warnings:
+            is_quorum_at_risk = one.rule == "quorum-stays" and one.verdict is not Verdict.OK
+            if is_quorum_at_risk and str(one) not in self.output.warnings:
                 self.output.warn(str(one))
 
     def _enter(self, step: Step, *, undo: bool = False) -> None:
         """Make a step or its undo the current action, and check the rules of that action."""
         self._step = step.name
         if undo:
-            what = f"the rollback of '{step.title}'"
-            rules = step.undo_rules
+            self._action = _Action(f"the rollback of '{step.title}'", step.undo_rules)
         else:
-            what = f"the step '{step.title}'"
-            rules = step.rules
-        self._guarded = (what, rules)
-        if rules is not None:
+            self._action = _Action(f"the step '{step.title}'", step.rules)
+        if self._action.rules is not None:
             self.guard()
 
     # -- forward -----------------------------------------------------------------------------------
@@ -627,21 +649,15 @@ class Run:
                 if step.name not in self.progress.done:
                     self._do(step, f"[{number}/{len(steps)}] {step.title}")
         except (CtlError, KeyboardInterrupt) as error:
-            raise self._failed(current, error) from error
+            raise self._end_after_failure(current, error) from error
         self.output.status_line.erase()
 
     def _do(self, step: Step, title: str) -> None:
         self._lock.keep()
-        # The journal and then the lock record the step before it acts, so that a crash leaves no unrecorded change.
         self._step = step.name
         step.precheck(self)
         self._enter(step)
-        self.write("step_begun", step=step.name)
-        self._lock.keep()
-        # A repair counts as an attempt from its first step with an undo, which is its first change.
-        if self.state.repairs and step.undo is not None and not self.state.is_attempt:
-            self.state.is_attempt = True
-            self.remember()
+        self._record_begun(step)
         # Printed after the lock is written, so that `status` is never behind the output.
         self._announce(title)
         self.output.event("step", {"run": self.run_id, "step": step.name, "title": title, "undo": False})
@@ -655,7 +671,16 @@ class Run:
         if summary and not self._is_brief:
             self.output.note(f"      {summary}")
 
-    def _failed(self, step: Step, cause: CtlError | KeyboardInterrupt) -> CtlError:
+    def _record_begun(self, step: Step) -> None:
+        """Record a step in the journal and then in the lock before it acts, so that a crash leaves no unrecorded change."""
+        self.write("step_begun", step=step.name)
+        self._lock.keep()
+        # A repair counts as an attempt from its first step with an undo, which is its first change.
+        if self.state.repairs and step.undo is not None and not self.state.is_attempt:
+            self.state.is_attempt = True
+            self.remember()
+
+    def _end_after_failure(self, step: Step, cause: CtlError | KeyboardInterrupt) -> CtlError:
         """Record the failure of a step, roll back unless the failure forbids that, and return how the run ended."""
         error = cause if isinstance(cause, CtlError) else CtlError("interrupted", "interrupted")
         signals.ignore_all()  # an undo must not be interrupted
@@ -677,14 +702,14 @@ class Run:
             return self.needs_attention(error)  # the finished steps stay, so the run can be continued or given up
 
         try:
-            gone = self._gone(undoable)
-            reason = self.runbook.why_no_undo(self) if undoable and not gone else None
+            gone_steps = self._why_gone_by_step(undoable)
+            why_no_undo = self.runbook.why_no_undo(self) if undoable and not gone_steps else None
         except CtlError as trouble:
             return self._not_rolled_back(what, error, f"it is unknown whether a rollback is possible: {trouble.message}")
-        if reason is not None:
-            return self._past_point_of_no_return(error, reason)
+        if why_no_undo is not None:
+            return self._past_point_of_no_return(error, why_no_undo)
 
-        to_undo = [step for step in undoable if step.name not in gone]
+        to_undo = [step for step in undoable if step.name not in gone_steps]
         if to_undo and not self.progress.undoing:
             try:
                 self._enter(to_undo[0], undo=True)  # if the undo is refused, the run can still be resumed or aborted
@@ -693,51 +718,64 @@ class Run:
 
         if begun:
             self.write("undoing", why=error.message)
-        failed = self._undo_all(to_undo)
-        if failed:
-            return self._after_failed_undos(what, error, failed)
-        return self._undone(what, error, [step.title for step in to_undo], sorted({*gone.values()}))
+        failures = self._undo_all(to_undo)
+        if failures:
+            return self._after_failed_undos(what, error, failures)
+        return self._undone(what, error, undone=[step.title for step in to_undo], gone=sorted(set(gone_steps.values())))
 
-    def _after_failed_undos(self, what: str, error: CtlError, failed: Sequence[tuple[Step, CtlError]]) -> CtlError:
-        for _step, trouble in failed:
-            if trouble.code == "point_of_no_return":
-                return self._past_point_of_no_return(error, trouble.message)
-        failures = "; ".join(f"the rollback of '{step.title}' also failed: {trouble.message}" for step, trouble in failed)
-        return self._not_rolled_back(what, error, failures + self._nodes_down())
+    def _after_failed_undos(self, what: str, error: CtlError, failures: Sequence[_FailedUndo]) -> CtlError:
+        for failure in failures:
+            if failure.error.code == "point_of_no_return":
+                return self._past_point_of_no_return(error, failure.error.message)
+        obstacles = "; ".join(f"the rollback of '{one.step.title}' also failed: {one.error.message}" for one in failures)
+        return self._not_rolled_back(what, error, obstacles + self._nodes_down())
 
     def _not_rolled_back(self, what: str, error: CtlError, obstacle: str) -> CtlError:
         return self.needs_attention(CtlError("needs_attention", f"{what} ({error.message}), and {obstacle}"))
 
-    def _undo_all(self, steps: Sequence[Step]) -> list[tuple[Step, CtlError]]:
-        """Undo steps, and return the steps whose undo failed.
+    def _undo_all(self, steps: Sequence[Step]) -> list[_FailedUndo]:
+        """Undo steps, and return those whose undo failed.
 
-        If an undo fails, the earlier steps on the same nodes depend on that undo, and are skipped. An
-        undo that succeeds after such a failure is not recorded as done, because the record would also
-        clear the failed step. A resumed run repeats that undo.
+        If an undo fails, the earlier steps on the same nodes depend on that undo, and are skipped.
         """
-        failed: list[tuple[Step, CtlError]] = []
+        failures: list[_FailedUndo] = []
         for step in steps:
-            if not all(self._are_independent(step, other) for other, _trouble in failed):
+            if not all(self._are_independent(step, failure.step) for failure in failures):
                 continue
-            assert step.undo is not None
-            self.output.note(f"rolling back: {step.title}")
-            self.write("undo_begun", step=step.name)
-            self.output.event("step", {"run": self.run_id, "step": step.name, "title": step.title, "undo": True})
-            try:
-                self._lock.keep()
-                self._enter(step, undo=True)
-                step.undo(self)
-            except CtlError as trouble:
-                self.write("undo_failed", step=step.name, code=trouble.code, message=trouble.message)
-                failed.append((step, trouble))
-                if trouble.code in _STOPS or trouble.code == "point_of_no_return":
-                    break
-            else:
-                if failed:
-                    self.write("note", step=step.name, message="rolled back")
-                else:
-                    self.write("undo_done", step=step.name)
-        return failed
+            error = self._try_undo(step)
+            if error is None:
+                self._record_undone(step, after_failure=bool(failures))
+                continue
+            failures.append(_FailedUndo(step, error))
+            if error.code in _STOPS or error.code == "point_of_no_return":
+                break
+        return failures
+
+    def _try_undo(self, step: Step) -> CtlError | None:
+        """Undo one step. If that fails, record the failure, and return its error."""
+        assert step.undo is not None
+        self.output.note(f"rolling back: {step.title}")
+        self.write("undo_begun", step=step.name)
+        self.output.event("step", {"run": self.run_id, "step": step.name, "title": step.title, "undo": True})
+        try:
+            self._lock.keep()
+            self._enter(step, undo=True)
+            step.undo(self)
+        except CtlError as error:
+            self.write("undo_failed", step=step.name, code=error.code, message=error.message)
+            return error
+        return None
+
+    def _record_undone(self, step: Step, *, after_failure: bool) -> None:
+        """Record that an undo has succeeded.
+
+        After the failure of another undo, the record is only a note, because `undo_done` would also clear the failed
+        step. A resumed run then repeats this undo.
+        """
+        if after_failure:
+            self.write("note", step=step.name, message="rolled back")
+        else:
+            self.write("undo_done", step=step.name)
 
     def _are_independent(self, one: Step, other: Step) -> bool:
         """Return whether two steps are known to work on different nodes."""
@@ -745,7 +783,7 @@ class Run:
             return False
         return set(one.nodes).isdisjoint(other.nodes)
 
-    def _gone(self, steps: Sequence[Step]) -> dict[str, str]:
+    def _why_gone_by_step(self, steps: Sequence[Step]) -> dict[str, str]:
         """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
         checks = {step.name: step.why_gone for step in steps if step.why_gone is not None}
         if not checks:
@@ -785,7 +823,7 @@ class Run:
     def _past_point_of_no_return(self, error: CtlError, reason: str) -> CtlError:
         """Leave the cluster in a safe state and ask the operator to continue, because the run can no longer be undone."""
         self.write("no_way_back", why=reason)
-        self.is_abort_refused = (error.code, error.message) == ("aborted", AS_REQUESTED)
+        self.is_abort_refused = error.code == "aborted" and error.message == AS_REQUESTED
         message = f"the run cannot be rolled back, because {reason}"
         if not self.is_abort_refused:
             message = f"{error.message}; {message}"
@@ -811,8 +849,9 @@ class Run:
         abort = Command("runs abort", self.run_id)
         if self.progress.undoing:
             return Advice(f"{opening} finish the rollback", resume)
-        left = [step.title for step in self.runbook.steps() if step.name not in self.progress.done]
-        forward = Advice(f"{opening} continue with '{left[0]}'" if left else f"{opening} write the receipt", resume)
+        remaining = [step.title for step in self.runbook.steps() if step.name not in self.progress.done]
+        next_work = f"continue with '{remaining[0]}'" if remaining else "write the receipt"
+        forward = Advice(f"{opening} {next_work}", resume)
         return Advice(forward, "to roll the run back", abort) if way_back else forward
 
     def needs_attention(self, error: CtlError, *, way_back: bool = True) -> CtlError:

@@ -67,9 +67,10 @@ _COPY_BYTES_MAX: Final = 256 * 1024 * 1024
 """The limit for a journal from another machine, which includes what its commands printed."""
 FORMAT: Final = 1
 """The version of the record format, which the first record stores. Higher versions are not read."""
-_FIRST: Final = "0" * 64
-"""The digest before the first record."""
-_SUM: Final = re.compile(rb'^(\{.*),"sha256":"([0-9a-f]{64})"\}$', re.DOTALL)
+_NO_DIGEST: Final = "0" * 64
+"""The `prev` of the first record."""
+_LINE: Final = re.compile(rb'^(?P<fields>\{.*),"sha256":"(?P<digest>[0-9a-f]{64})"\}$', re.DOTALL)
+"""Splits a line before its last field. `digest` is the SHA-256 of `fields` with a closing brace."""
 _RUN_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 RESUMABLE: Final = frozenset({"unfinished", "needs_attention"})
 """Outcomes of runs that can be resumed or aborted."""
@@ -158,7 +159,7 @@ class Journal:
         except OSError as error:
             hint = "set RAFTCTL_STATE to a writable directory"
             raise CtlError("config", f"no journal can be written in {folder}: {error}", hint=hint) from error
-        return cls(path, handle, _FIRST, 0)
+        return cls(path, handle, _NO_DIGEST, 0)
 
     @classmethod
     def reopen(cls, run_id: str) -> tuple[Journal, RunFile]:
@@ -191,15 +192,16 @@ class Journal:
         """
         record = {"seq": self._sequence + 1, "at": now_text(), "event": event, "prev": self._previous}
         body = msgspec.json.encode(record | msgspec.to_builtins(facts, str_keys=True))
-        own = hashlib.sha256(body).hexdigest()
+        digest = hashlib.sha256(body).hexdigest()
+        line = b'%s,"sha256":"%s"}\n' % (body.removesuffix(b"}"), digest.encode())
         try:
-            _write_all(self._handle, b'%s,"sha256":"%s"}\n' % (body[:-1], own.encode()))
+            _write_all(self._handle, line)
             os.fsync(self._handle)
         except OSError as error:
             message = f"the journal {self.path} cannot be written: {error}; the run stopped here"
             hint = Advice("free disk space, then", Command("runs resume", self.run_id))
             raise CtlError("needs_attention", message, hint=hint) from error
-        self._previous = own
+        self._previous = digest
         self._sequence += 1
 
     def close(self) -> None:
@@ -211,11 +213,18 @@ class Journal:
 
 def _write_all(handle: int, line: bytes) -> None:
     while line:
-        line = line[os.write(handle, line) :]
+        written = os.write(handle, line)
+        line = line[written:]
 
 
 def _lock(handle: int, path: Path) -> None:
-    """Take the lock of a journal. Wait for `is_running`, which holds it for a moment, but not for another run."""
+    """Take the exclusive lock of a journal.
+
+    Another process may hold a shared lock for a moment, because it calls `is_running`. That is worth waiting for.
+
+    Raises:
+        CtlError: `locked` if another process holds the exclusive lock, because it is executing the run.
+    """
     while not is_running(path):
         with suppress(BlockingIOError):
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -286,25 +295,26 @@ class RunFile(msgspec.Struct, frozen=True):
             CtlError: `journal_damaged` if a line is invalid. The message names the line.
         """
         if self.broken_at is not None:
-            repair = "copy the journal again, or repair the cluster by hand"
-            hint = Advice("to see the intact part", Command("runs show", self.run_id), repair)
-            if self.path.parent != runs_path():
-                hint = Advice("export it again on the other machine", Command("runs export", RUN))
             message = (
                 f"the run cannot be continued, because line {self.broken_at} of {self.path} or an earlier line was changed"
             )
-            raise CtlError("journal_damaged", message, hint=hint)
+            raise CtlError("journal_damaged", message, hint=self._how_to_repair())
         if self.began.journal > FORMAT:
             message = (
                 f"{self.path} has format {self.began.journal}, but this version of raftctl reads only formats up to {FORMAT}"
             )
-            raise CtlError(
-                "journal_damaged", message, hint="use the version of raftctl that started the run, or a later one"
-            )
+            hint = "use the version of raftctl that started the run, or a later one"
+            raise CtlError("journal_damaged", message, hint=hint)
         if not self.records:
-            raise CtlError(
-                "not_found_here", f"{self.path} is empty: the run ended before its first step, so it changed nothing"
-            )
+            message = f"{self.path} is empty: the run ended before its first step, so it changed nothing"
+            raise CtlError("not_found_here", message)
+
+    def _how_to_repair(self) -> Advice:
+        is_copy_from_elsewhere = self.path.parent != runs_path()
+        if is_copy_from_elsewhere:
+            return Advice("export it again on the other machine", Command("runs export", RUN))
+        repair = "copy the journal again, or repair the cluster by hand"
+        return Advice("to see the intact part", Command("runs show", self.run_id), repair)
 
 
 def read_runs() -> Iterator[RunFile]:
@@ -316,7 +326,8 @@ def read_runs() -> Iterator[RunFile]:
 
 def _began_at(run: RunFile) -> str:
     """Return the start time as digits, with milliseconds. For a journal without a record, the time comes from the run id."""
-    digits = re.sub(r"\D", "", str(run.began_at or run.run_id[: len("20261126T115027Z")]))
+    time_in_id = run.run_id[: len("20261126T115027Z")]
+    digits = re.sub(r"\D", "", str(run.began_at or time_in_id))
     return digits.ljust(len("20261126115027834"), "0")
 
 
@@ -329,9 +340,15 @@ def unfinished_runs(cluster: str | None, cluster_id: str) -> list[RunFile]:
         cluster: The name of the cluster, or None for any cluster.
         cluster_id: The id of the cluster, or an empty string for any cluster of that name.
     """
-    runs = [run for run in read_runs() if cluster in {None, run.began.cluster} and run.outcome in RESUMABLE]
-    runs = [run for run in runs if not cluster_id or run.began.cluster_id in {"", cluster_id}]
-    return [run for run in runs if not is_running(run.path)]
+
+    def is_of_cluster(began: RunBegun) -> bool:
+        if cluster is not None and began.cluster != cluster:
+            return False
+        are_both_ids_known = bool(cluster_id and began.cluster_id)
+        return not are_both_ids_known or began.cluster_id == cluster_id
+
+    resumable = [run for run in read_runs() if is_of_cluster(run.began) and run.outcome in RESUMABLE]
+    return [run for run in resumable if not is_running(run.path)]
 
 
 def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice = NO_ADVICE) -> CtlError:
@@ -342,7 +359,10 @@ def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice 
     """
     run = next((run for run in runs if run.next_commands), None)
     hint = stopped if run is None else either(f"run {run.run_id} is unfinished", run.next_commands)
-    if not hint or {*hint.commands} & {*error.hint.commands}:
+    if not hint:
+        return error
+    is_already_advised = not set(hint.commands).isdisjoint(error.hint.commands)
+    if is_already_advised:
         return error
     return restated(error, error.code, error.message, Advice(hint, error.hint.under("otherwise")))
 
@@ -396,7 +416,7 @@ def _run_of(path: Path, data: bytes) -> RunFile:
         path=path,
         records=tuple(records),
         broken_at=broken_at,
-        head=str(records[-1]["sha256"]) if records else _FIRST,
+        head=str(records[-1]["sha256"]) if records else _NO_DIGEST,
         whole_bytes=len(whole) + len(newline),
         torn_bytes=len(torn),
         began=began,
@@ -406,9 +426,9 @@ def _run_of(path: Path, data: bytes) -> RunFile:
 def _valid_records(lines: Sequence[bytes]) -> tuple[list[Record], int | None]:
     """Return the records before the first invalid line, and the number of that line, or None if all are valid."""
     records: list[Record] = []
-    previous = _FIRST
+    previous = _NO_DIGEST
     for number, line in enumerate(lines, start=1):
-        record = _checked(line, previous, number)
+        record = _valid_record(line, previous, number)
         if record is None:
             return records, number
         records.append(record)
@@ -430,10 +450,12 @@ def _as_run_begun(first: Record) -> RunBegun | None:
         return None
 
 
-def _checked(line: bytes, previous: str, number: int) -> Record | None:
+def _valid_record(line: bytes, previous: str, number: int) -> Record | None:
     """Return the record of a line, None if its digest, number or previous digest is wrong."""
-    match = _SUM.match(line)
-    if match is None or hashlib.sha256(match[1] + b"}").hexdigest().encode() != match[2]:
+    match = _LINE.match(line)
+    if match is None:
+        return None
+    if hashlib.sha256(match["fields"] + b"}").hexdigest().encode() != match["digest"]:
         return None
     try:
         record = json.loads(line)
@@ -457,7 +479,7 @@ def _path_of(run_id: str) -> Path:
     return runs_path() / f"{run_id}.jsonl"
 
 
-def _copied(source: Path) -> bytes:
+def _bytes_of_copy(source: Path) -> bytes:
     """Return the bytes of a copied journal as they were written. The copy may have other line ends or another encoding.
 
     Raises:
@@ -477,7 +499,7 @@ def read_copy(source: Path) -> RunFile:
     Raises:
         CtlError: `not_found_here` if the file cannot be read; `journal_damaged` if the journal is damaged.
     """
-    return _copied_run(source, _copied(source))
+    return _copied_run(source, _bytes_of_copy(source))
 
 
 def _copied_run(source: Path, data: bytes) -> RunFile:
@@ -499,20 +521,23 @@ def import_journal(source: Path, confirm: Callable[[RunFile], None] = lambda _ru
     Raises:
         CtlError: As for `read_copy`; `config` if this machine has a different journal of that run.
     """
-    data = _copied(source)
+    data = _bytes_of_copy(source)
     run = _copied_run(source, data)
     run_id = run.run_id
     path = runs_path() / f"{run_id}.jsonl"
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     local_journal = path.read_bytes() if path.exists() else b""
-    if local_journal.startswith(data[: run.whole_bytes]):
+    has_every_record = local_journal.startswith(data[: run.whole_bytes])
+    if has_every_record:
         return run_id
-    if not data.startswith(local_journal):
+    continues_local_journal = data.startswith(local_journal)
+    if not continues_local_journal:
         message = f"run {run_id} exists on this machine, and {source} is not a continuation of its journal"
         raise CtlError("config", message, hint=Advice("compare it with", Command("runs show", run_id)))
     if not local_journal:
         confirm(run)
     with exclusive(path):
+        # Another process may have written or opened the journal since it was read above.
         if path.exists() and (path.read_bytes() != local_journal or is_running(path)):
             raise CtlError("locked", f"another process on this machine is working on run {run_id}", hint="wait for it")
         replace_file(path, data)

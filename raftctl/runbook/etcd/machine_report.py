@@ -58,9 +58,10 @@ class Needs(msgspec.Struct, frozen=True):
     @property
     def if_unreachable(self) -> Advice:
         """What to do about a command that fails on a machine."""
-        without = "to restore without a machine that is off, name the other members with --member NAME"
         repair = "repair that machine, or correct its driver in the context"
-        return Advice(repair, None if self.load_bytes is None else without)
+        if self.load_bytes is None:
+            return Advice(repair)
+        return Advice(repair, "to restore without a machine that is off, name the other members with --member NAME")
 
 
 class MachineReport:
@@ -78,15 +79,10 @@ class MachineReport:
         self._node = node
         self._values = dict(lines)
         self.changed_files = [*dict.fromkeys(value for key, value in lines if key == "changes")]
-        self.manifest: Manifest | None = None
-        if "manifest" in self._values:
-            try:
-                self.manifest = Manifest(base64.b64decode(self._values["manifest"]), f"the manifest of node {node}")
-            except ValueError as error:
-                raise CtlError("command_failed", f"the manifest of node {node} arrived incomplete") from error
+        self.manifest = _decode_manifest(self._values["manifest"], node) if "manifest" in self._values else None
         options = self.manifest.options if self.manifest else {}
         self.name = options.get("name") or self._values.get("name")
-        self._urls = options.get("initial-advertise-peer-urls") or self._values.get("urls", "")
+        self._peer_urls = options.get("initial-advertise-peer-urls") or self._values.get("urls", "")
 
     def check(self, name: str, needs: Needs, *, finds_directories: bool, peer_url: str | None = None) -> None:
         """Check that the machine of the member `name` can do what a run needs.
@@ -100,15 +96,23 @@ class MachineReport:
         Raises:
             CtlError: `refused` if the machine cannot do what the run needs.
         """
-        is_known_by_url = peer_url in self._urls.split(",") and not needs.wipes
-        if self.name and self.name != name and not is_known_by_url:
-            message = f"the commands for {name} reach the machine of {printable(self.name)}"
-            raise CtlError("refused", message, hint="correct the commands of this node in the context")
+        self._check_identity(name, peer_url, needs)
         self._check_obstacles(name, needs)
-        self._check_space(name, "data", "free-kib", needs.written_bytes)
-        self._check_space(name, "log", "wal-free-kib", min(needs.written_bytes, 2 * LOG_BYTES))
+        self._check_space(name, disk="data", key="free-kib", needed_bytes=needs.written_bytes)
+        self._check_space(name, disk="log", key="wal-free-kib", needed_bytes=min(needs.written_bytes, 2 * LOG_BYTES))
         if self.manifest is not None:
-            self._check_pod(self.manifest, name, needs, finds_directories=finds_directories)
+            _check_manifest(self.manifest, name, needs)
+            if finds_directories:
+                self._check_directories(self.manifest)
+
+    def _check_identity(self, name: str, peer_url: str | None, needs: Needs) -> None:
+        """Refuse the run if the report comes from the machine of another member."""
+        if not self.name or self.name == name:
+            return
+        if peer_url in self._peer_urls.split(",") and not needs.wipes:
+            return
+        message = f"the commands for {name} reach the machine of {printable(self.name)}"
+        raise CtlError("refused", message, hint="correct the commands of this node in the context")
 
     def _check_obstacles(self, name: str, needs: Needs) -> None:
         """Refuse the run if the machine reports that it cannot do the run's job."""
@@ -135,18 +139,28 @@ class MachineReport:
             sizes = f"{human_bytes(free_bytes)} free, and needs {human_bytes(needed_bytes)} beside the old data"
             raise CtlError("refused", f"the {disk} disk of {name} has {sizes}", hint="free some space on that disk")
 
-    def _check_pod(self, manifest: Manifest, name: str, needs: Needs, *, finds_directories: bool) -> None:
-        if manifest.options.get("force-new-cluster", "false") != "false":
-            message = f"{manifest.where} has --force-new-cluster, so {name} would start as a cluster of its own"
-            raise CtlError("refused", message, hint="remove that option")
-        if needs.wipes:
-            manifest.joining(f"{name}=https://localhost:2380")  # a trial edit, which raises if the real one would
-        if not finds_directories:
-            return
+    def _check_directories(self, manifest: Manifest) -> None:
+        """Refuse the run if the script has found other directories than those of the manifest."""
         for option in ("data-dir", "wal-dir"):
-            found = self._values.get(option)
-            mounted = manifest.on_host(option) or manifest.options.get(option, "")
-            if found is not None and PurePosixPath(found) != PurePosixPath(mounted):
+            reported = self._values.get(option)
+            in_manifest = manifest.on_host(option) or manifest.options.get(option, "")
+            if reported is not None and PurePosixPath(reported) != PurePosixPath(in_manifest):
                 variable = option.upper().replace("-", "_")
                 hint = f"set {variable} in the commands of this node, or for the driver ssh in /etc/etcd-member"
                 raise CtlError("refused", f"the script cannot find the --{option} of {manifest.where}", hint=hint)
+
+
+def _decode_manifest(in_base64: str, node: int) -> Manifest:
+    try:
+        return Manifest(base64.b64decode(in_base64), f"the manifest of node {node}")
+    except ValueError as error:
+        raise CtlError("command_failed", f"the manifest of node {node} arrived incomplete") from error
+
+
+def _check_manifest(manifest: Manifest, name: str, needs: Needs) -> None:
+    """Refuse the run if the pod would form a cluster of its own, or if a rebuild could not edit its manifest."""
+    if manifest.options.get("force-new-cluster", "false") != "false":
+        message = f"{manifest.where} has --force-new-cluster, so {name} would start as a cluster of its own"
+        raise CtlError("refused", message, hint="remove that option")
+    if needs.wipes:
+        manifest.joining(f"{name}=https://localhost:2380")  # a trial edit, which raises if the real one would

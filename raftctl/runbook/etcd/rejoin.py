@@ -105,11 +105,13 @@ class EtcdRejoin(Runbook):
         if "remove" not in progress.begun:
             return None
         state = state_of(progress.facts, EtcdRejoinState)
-        name = session.settings.node(self.node).member
-        if name not in {None, state.name}:
-            place = f"contexts.{session.settings.context_name}.nodes"
-            message = f"an unfinished run rebuilds {state.name} as node {self.node}, which is {name} in this context"
-            hint = f'use the same node numbers as that run: member = "{state.name}" in [{place}.{self.node}]'
+        name_in_context = session.settings.node(self.node).member
+        if name_in_context is not None and name_in_context != state.name:
+            table = f"contexts.{session.settings.context_name}.nodes.{self.node}"
+            message = (
+                f"an unfinished run rebuilds {state.name} as node {self.node}, which is {name_in_context} in this context"
+            )
+            hint = f'use the same node numbers as that run: member = "{state.name}" in [{table}]'
             raise CtlError("refused", printable(message), hint=printable(hint))
         locate(session, state, self.node, self.params.driver, state.place, wipes=True)
         return msgspec.structs.replace(progress, facts=facts_of(state))
@@ -119,30 +121,34 @@ class EtcdRejoin(Runbook):
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self.node
-        how = "with its driver"
-        notes: list[str] = []
+        what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
         findings = membership.rules_before_removal(session, observed, node, lock_holder)
         # With an even number of voters, a new voter that has not started would raise the quorum, so it joins as a learner.
         state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
-        if observed.leader is not None and observed.quorum.reached:  # a leader may not know yet that it lost its quorum
-            place = session.etcd.place_of(node)
-            members = session.etcd.listed_members()
-            state.name = place.name
-            state.old_id = place.old_id
-            state.peer_url = place.peer_url
-            state.client_url = place.client_url
-            state.peer_urls = [*members[node].peer_urls]
-            state.members_before = initial_cluster_of(members.values())
-            state.committed = index_of(observed.leader.committed)
-            machine = locate(session, state, node, self.params.driver, place, wipes=True)
-            state.needs = _needs(observed, node)
-            reports = check_machines(session, [machine])
-            findings += drivers_work([machine], reports, state.needs)
-            files = machine.changed_files(reports.get(node))
-            notes = [printable(f"the options for joining are written to {file} on {machine.host}") for file in files]
-            how = machine.how_driven
-        what = f"rebuild node {node} of cluster {observed.cluster} from the other members"
-        return Plan(what=what, findings=findings, steps=self._sentences(state, how), notes=notes, state=state)
+        if observed.leader is None or not observed.quorum.reached:  # a leader may not know yet that it lost its quorum
+            return Plan(what=what, findings=findings, steps=self._sentences(state, "with its driver"), notes=[], state=state)
+
+        place = session.etcd.place_of(node)
+        self._record_old_member(session, state, place)
+        state.committed = index_of(observed.leader.committed)
+        machine = locate(session, state, node, self.params.driver, place, wipes=True)
+        state.needs = _needs(observed, node)
+
+        reports = check_machines(session, [machine])
+        findings += drivers_work([machine], reports, state.needs)
+        files = machine.changed_files(reports.get(node))
+        notes = [printable(f"the options for joining are written to {file} on {machine.host}") for file in files]
+        return Plan(what=what, findings=findings, steps=self._sentences(state, machine.how_driven), notes=notes, state=state)
+
+    def _record_old_member(self, session: Session, state: EtcdRejoinState, place: Place) -> None:
+        """Enter into `state` the member's name, id and URLs, and the member list that still has the member."""
+        members = session.etcd.listed_members()
+        state.name = place.name
+        state.old_id = place.old_id
+        state.peer_url = place.peer_url
+        state.client_url = place.client_url
+        state.peer_urls = [*members[self.node].peer_urls]
+        state.members_before = initial_cluster_of(members.values())
 
     def _sentences(self, state: EtcdRejoinState, how: str) -> list[str]:
         """Return the steps as the plan lists them. `how` says who empties the directory."""
@@ -219,11 +225,12 @@ class EtcdRejoin(Runbook):
         wanted = "no other run has started the member under a new id"
         if not members:
             return unknown(rule, "no member answers", wanted, hint=see("doctor"))
+        # A member has no name until it has started.
         started_at_url = [one for one in members if one.name and state.has_url(one)]
-        others = [one for one in started_at_url if not state.is_old(one) and not state.is_new(one)]
-        if not others:
+        rebuilt = [one for one in started_at_url if not state.is_old(one) and not state.is_new(one)]
+        if not rebuilt:
             return finding(rule, True, "the member was not rebuilt meanwhile", wanted)
-        measured = f"{printable(state.name)} was rebuilt meanwhile and has the id {others[0].id:x}, so its data is kept"
+        measured = f"{printable(state.name)} was rebuilt meanwhile and has the id {rebuilt[0].id:x}, so its data is kept"
         return finding(rule, False, measured, wanted, hint=Advice("to check it", Command("verify digest")))
 
     def _prepare(self, run: Run) -> str:
@@ -263,16 +270,16 @@ class EtcdRejoin(Runbook):
 
     def _wipe(self, run: Run) -> str:
         driver = self._driver(run)
-        # raftctl cannot observe a wipe that a person types, so the wipe is printed together with the start.
-        if not driver.machine.is_typed:
-            if not driver.has_stopped:
-                driver.stop()
-            what = f"move the data directory of {driver.machine} away, and also its --wal-dir if it has one"
-            driver.act("wipe", f"{what} (raftctl does not wait for this)")
-        again = run.poll(_NEW_ID_S)  # a pause, so that the next step cannot give the member its old id again
-        while again():
-            pass
-        return "you empty the directory when you start the member" if driver.machine.is_typed else ""
+        if driver.machine.is_typed:
+            # raftctl cannot observe a wipe that a person types, so the wipe is printed together with the start.
+            _wait_for_new_id(run)
+            return "you empty the directory when you start the member"
+        if not driver.has_stopped:
+            driver.stop()
+        what = f"move the data directory of {driver.machine} away, and also its --wal-dir if it has one"
+        driver.act("wipe", f"{what} (raftctl does not wait for this)")
+        _wait_for_new_id(run)
+        return ""
 
     def _start(self, run: Run) -> str:
         driver = self._driver(run)
@@ -283,8 +290,7 @@ class EtcdRejoin(Runbook):
                 self._make_ready(run)
                 driver.join(state.new_id, self.params)
         except CtlError as error:
-            # The start has failed in a way that puts the wipe in doubt, so a resumed run stops and wipes again.
-            if error.code == "needs_attention" or (error.code != "lock_lost" and not driver.machine.asks):
+            if _puts_wipe_in_doubt(error, driver.machine):
                 state.start_failed = True
                 state.retired = ""
                 run.save()
@@ -297,21 +303,23 @@ class EtcdRejoin(Runbook):
         Data that the member has received under its new id must be kept.
         """
         driver = self._driver(run)
-        state = self.state
         if driver.machine.is_typed:
             self._ask_to_stop_and_wipe(run, driver)
-            return
-        if driver.machine.asks:
-            return
-        if state.start_failed:
-            driver.stop()
-            if self._may_wipe(run, driver):
-                driver.act("wipe", "")
-            state.start_failed = False
-            run.save()
+        elif driver.machine.asks:
+            return  # with the driver `manual`, the step `wipe` has made the request
+        elif self.state.start_failed:
+            self._stop_and_wipe_again(run, driver)
         elif not driver.has_stopped and not driver.machine.listens():
             # The member is down already. But the start of a static pod needs the manifest, which the stop reports.
             driver.stop()
+
+    def _stop_and_wipe_again(self, run: Run, driver: MemberDriver) -> None:
+        """Stop the member after a failed start, and wipe it if that is safe."""
+        driver.stop()
+        if self._may_wipe(run, driver):
+            driver.act("wipe", "")
+        self.state.start_failed = False
+        run.save()
 
     def _ask_to_stop_and_wipe(self, run: Run, driver: MemberDriver) -> None:
         """Print the commands that a person types before the start: the stop, and the wipe if it is safe."""
@@ -337,7 +345,9 @@ class EtcdRejoin(Runbook):
         is_nameless = bool(number_of(run, lambda member: state.is_new(member) and not member.name))
         if not is_nameless:
             return False
-        return has_leader or (driver.machine.is_typed and not state.start_failed)
+        if has_leader:
+            return True
+        return driver.machine.is_typed and not state.start_failed
 
     def _catch_up(self, run: Run) -> str:
         _node, lag = membership.catch_up(run, self.state, self.params)
@@ -369,6 +379,22 @@ def _needs(observed: Observation, node: int) -> Needs:
     """Return what a rebuild needs. Any other member may lead by then, and sends its whole database file."""
     sizes = [status.etcd.size_bytes for status in observed.of_members if status.etcd and status.node_id != node]
     return Needs(wipes=True, join_bytes=max(sizes, default=0) + 2 * LOG_BYTES)
+
+
+def _wait_for_new_id(run: Run) -> None:
+    """Pause, so that the step `add` cannot give the member its old id again."""
+    again = run.poll(_NEW_ID_S)
+    while again():
+        pass
+
+
+def _puts_wipe_in_doubt(error: CtlError, machine: Machine) -> bool:
+    """Return whether, after this failure of the step `start`, a resumed run must stop and wipe the member again."""
+    if error.code == "needs_attention":
+        return True  # for example, the member has answered under its old id
+    if error.code == "lock_lost":
+        return False  # that says nothing about the member
+    return not machine.asks  # a person may simply not have started the member yet
 
 
 def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:

@@ -29,7 +29,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -73,8 +73,20 @@ from raftctl.text import human_bytes, human_seconds, node_list
 _ELECTS_S: Final = 10.0
 """The time within which a running majority of the members elects a leader."""
 _SERVES: Final = "the restored cluster may have accepted writes"
-_Phase = tuple[Sequence[int], Callable[[int], object]]
-"""Some members, and what an undo does with each of them."""
+
+
+class _Phase(NamedTuple):
+    """Some members, and what an undo does with each of them."""
+
+    nodes: Sequence[int]
+    act: Callable[[int], object]
+
+
+class _ChangedByHand(NamedTuple):
+    """The silent members that a person may have loaded, and those that a person may have stopped."""
+
+    loaded: list[int]
+    stopped: list[int]
 
 
 class EtcdRestore(Runbook):
@@ -106,26 +118,26 @@ class EtcdRestore(Runbook):
                 name="stop",
                 title="Stop all members",
                 precheck=self._try_machines,
-                rules=self._to_stop,
+                rules=self._rules_to_stop,
                 do=self._stop,
                 undo=self._put_back,
-                undo_rules=self._to_put_back,
+                undo_rules=self._rules_to_put_back,
             ),
             Step(
                 name="load",
                 title="Move the old data aside, and load the new data",
                 precheck=self._check_old_cluster_stopped,
-                rules=self._to_load,
+                rules=self._rules_to_load,
                 do=self._load,
             ),
             Step(
                 name="start",
                 title="Start all members",
                 precheck=self._check_old_cluster_stopped,
-                rules=self._to_load,
+                rules=self._rules_to_load,
                 do=self._start,
             ),
-            Step(name="prove", title="Compare the data of all members", rules=self._to_prove, do=self._prove),
+            Step(name="prove", title="Compare the data of all members", rules=self._rules_to_prove, do=self._prove),
         ]
 
     # -- rules -------------------------------------------------------------------------------------
@@ -142,12 +154,13 @@ class EtcdRestore(Runbook):
         if self._successor(run) is None:
             self._survey_members(run)  # raises if the old cluster is back
 
-    def _to_stop(self, run: Run, observed: Observation) -> list[Finding]:
+    def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
         state = self.state
         rules = [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
         has_regained_quorum = observed.quorum.reached and not state.had_quorum
-        if observed.statuses and (self.params.file is None or has_regained_quorum):
+        is_from_survivor = self.params.file is None
+        if observed.statuses and (is_from_survivor or has_regained_quorum):
             rules.append(quorum_lost(observed))
         # If the plan saw a quorum, it has already accepted the loss of new writes.
         if not state.had_quorum and state.known_revision is not None:
@@ -155,14 +168,14 @@ class EtcdRestore(Runbook):
             rules.append(no_new_writes(revision, max(state.known_revision, state.saved_revision), run.run_id))
         return rules
 
-    def _to_load(self, run: Run, _observed: Observation) -> list[Finding]:
+    def _rules_to_load(self, run: Run, _observed: Observation) -> list[Finding]:
         returned = self._returned(run, self._clusters(run))
         return [self._is_latest(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
 
-    def _to_prove(self, run: Run, _observed: Observation) -> list[Finding]:
+    def _rules_to_prove(self, run: Run, _observed: Observation) -> list[Finding]:
         return [self._is_latest(run)]
 
-    def _to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
+    def _rules_to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
         """Return the rule that stops an undo if the new cluster forms meanwhile. `why_no_undo` decides
         whether an undo begins.
         """
@@ -199,13 +212,15 @@ class EtcdRestore(Runbook):
         """
         old_and_new = {self.state.old_id, self._cluster_id}
         strangers = self.state.strangers
-        counts = Counter(
+        members_by_cluster = Counter(
             cluster for node, cluster in self._sighted(run) if cluster not in old_and_new and node not in strangers
         )
-        others = [cluster for cluster, count in counts.items() if count >= majority(len(self._nodes))]
-        if not others or not self.state.old_id:  # if the old id is unknown, the other cluster may be the old one
-            return None
-        return others[0]
+        if not self.state.old_id:
+            return None  # any other cluster may be the old one
+        for cluster, count in members_by_cluster.items():
+            if count >= majority(len(self._nodes)):
+                return cluster
+        return None
 
     # -- steps -------------------------------------------------------------------------------------
 
@@ -231,59 +246,82 @@ class EtcdRestore(Runbook):
         params = self.params
         state = self.state
         snapshot = Path(params.file.path if params.file else state.backup or "")
-        restored = params.etcdutl.revision_of(snapshot, run.poll)
-        options = ["--initial-cluster", self._initial_cluster(), "--initial-cluster-token", state.token]
-        if state.revision:
-            options += ["--bump-revision", str(max(1, state.revision - restored)), "--mark-compacted"]
-        if params.file and not params.file.has_hash:
-            options.append("--skip-hash-check")
+        snapshot_revision = params.etcdutl.revision_of(snapshot, run.poll)
+        shared_options = self._etcdutl_options(snapshot_revision)
         try:
             _archives(run).mkdir(mode=0o700, exist_ok=True)
             for node, member in params.members.items():
-                own = ["--name", member.name, "--initial-advertise-peer-urls", ",".join(member.peer_urls)]
-                params.etcdutl.build(snapshot, [*options, *own], _archives(run) / f"{node}.tar", run.poll)
-            with snapshot.open("rb") as file:
-                if params.file and hashlib.file_digest(file, "sha256").hexdigest() != params.file.sha256:
-                    raise CtlError("refused", f"{snapshot} has changed since the plan", hint="run the command again")
+                member_options = ["--name", member.name, "--initial-advertise-peer-urls", ",".join(member.peer_urls)]
+                params.etcdutl.build(snapshot, [*shared_options, *member_options], _archives(run) / f"{node}.tar", run.poll)
+            self._check_file_unchanged(snapshot)
         except OSError as error:
             raise CtlError("command_failed", f"the new data cannot be written to {_archives(run)}: {error}") from error
         state.snapshot = str(snapshot)
-        state.snapshot_revision = restored
-        return f"the snapshot has revision {restored}"
+        state.snapshot_revision = snapshot_revision
+        return f"the snapshot has revision {snapshot_revision}"
+
+    def _etcdutl_options(self, snapshot_revision: int) -> list[str]:
+        """Return the options of `etcdutl snapshot restore` that are the same for all members."""
+        state = self.state
+        options = ["--initial-cluster", self._initial_cluster(), "--initial-cluster-token", state.token]
+        if state.revision:
+            bump = max(1, state.revision - snapshot_revision)
+            options += ["--bump-revision", str(bump), "--mark-compacted"]
+        if self.params.file and not self.params.file.has_hash:
+            options.append("--skip-hash-check")
+        return options
+
+    def _check_file_unchanged(self, snapshot: Path) -> None:
+        """Refuse the operator's snapshot file if it differs from the one that the plan has read."""
+        planned = self.params.file
+        with snapshot.open("rb") as file:
+            if planned and hashlib.file_digest(file, "sha256").hexdigest() != planned.sha256:
+                raise CtlError("refused", f"{snapshot} has changed since the plan", hint="run the command again")
 
     def _stop(self, run: Run) -> str:
-        """Stop all members, the running members last. If a machine is off, the run then fails before any service is lost."""
+        """Stop all members, the running members last. If a machine is off, the run then fails before any service is lost.
+
+        Of the running members, those that a person stops come first, so that the others serve until the person has time.
+        """
         members = self.params.members
         driven = self._driven(run)
         running = listening(members)
+        driven_and_down = [node for node in driven if node not in running]
+        driven_and_running = [node for node in driven if node in running]
         by_hand = [node for node in running if node not in driven]
-
-        def stop(nodes: Iterable[int]) -> None:
-            for node in nodes:
-                self.state.stopping[node] = True
-                run.save()
-                try:
-                    driver = self._driver(run, node)
-                    driver.stop(is_first=True)
-                    driver.check_report()
-                except CtlError as error:
-                    error.add_hint(self._needs.if_unreachable if error.code == "command_failed" else "")
-                    raise
 
         for node in by_hand:
             self._driver(run, node).try_typed()
-        stop(node for node in driven if node not in running)
-        for node in by_hand:  # these members come first, so that the other members serve until a person has time
-            self._act(run, node, "stop", "stop it, and keep it stopped")
-        self._await(run, "stopped", by_hand, lambda: [*listening({node: members[node] for node in by_hand})], guarded=True)
-        stop(node for node in driven if node in running)
+        self._stop_driven(run, driven_and_down)
+        self._stop_by_hand(run, by_hand)
+        self._stop_driven(run, driven_and_running)
         for _ in range(POLLS_UNTIL_DOWN):
             self._await(run, "stopped", driven, lambda: [*listening(members)])
+
         run.session.etcd.log_out()
         # Until now, the old cluster was expected to answer. So drop those sightings, and begin to record anew.
         sightings.forget(run.run_id)
         sightings.seen(run.run_id)
         return "all members are stopped"
+
+    def _stop_driven(self, run: Run, nodes: Iterable[int]) -> None:
+        for node in nodes:
+            self.state.stopping[node] = True
+            run.save()
+            try:
+                driver = self._driver(run, node)
+                driver.stop(is_first=True)
+                driver.check_report()
+            except CtlError as error:
+                error.add_hint(self._needs.if_unreachable if error.code == "command_failed" else "")
+                raise
+
+    def _stop_by_hand(self, run: Run, nodes: list[int]) -> None:
+        """Ask a person to stop these members, and wait until none of them listens."""
+        for node in nodes:
+            self._act(run, node, "stop", "stop it, and keep it stopped")
+        members = {node: self.params.members[node] for node in nodes}
+        self._await(run, "stopped", nodes, lambda: [*listening(members)], guarded=True)
 
     def _load(self, run: Run) -> str:
         """Load the new data, except on members that a person has started and that already serve the new cluster."""
@@ -311,53 +349,42 @@ class EtcdRestore(Runbook):
         waiting = self._survey_members(run)
         driven = self._driven(run)
         self.state.initial_cluster = self._initial_cluster()  # a journal of version 0.3 lacks this field
-        started = [node for node in waiting if node in driven]
-        for node in started:
+        to_start = [node for node in waiting if node in driven]
+        by_hand = [node for node in waiting if node not in driven]
+        for node in to_start:
             if node not in self._loaded:
                 self._load_member(run, node)
-        for node in started:
+        for node in to_start:
             self._act(run, node, "start")
-        for node in waiting:
-            if node not in driven:
-                self._act(run, node, "stop load start", "stop it, load its data, and start it")
-        self._await(run, "running with the new data", waiting, lambda: self._survey_members(run, started))
+        for node in by_hand:
+            self._act(run, node, "stop load start", "stop it, load its data, and start it")
+        self._await(run, "running with the new data", waiting, lambda: self._survey_members(run, started=to_start))
         return f"all members belong to the new cluster {self._cluster_id}"
 
     def _prove(self, run: Run) -> str:
         client = run.session.etcd
         state = self.state
+
+        def is_of_old_member(member_id: int, _alarm: str) -> bool:
+            return all(member_id != one.id for one in client.listed_members().values())
+
         with _explaining_old_passwords(run):  # a status needs no login, so the first login may happen only here
-            self._follow(run)
-            # The snapshot contains the alarms of the old members.
-            clear_alarms(run, lambda member, _name: all(member != one.id for one in client.listed_members().values()))
+            self._switch_to_new_cluster(run)
+            clear_alarms(run, is_of_old_member)  # the snapshot contains their alarms
             state.hash, summary = prove_equal(run, [*client.listed_members()])
-        state.revision_now = min((status.etcd.revision for status in client.observe().statuses if status.etcd), default=0)
+        revisions = [status.etcd.revision for status in client.observe().statuses if status.etcd]
+        state.revision_now = min(revisions, default=0)
         if state.revision_now < state.revision:
             message = f"the revision is {state.revision_now} instead of {state.revision}"
             raise CtlError("needs_attention", message, hint="restart every client")
         _clean_up(run)
         return summary
 
-    def _follow(self, run: Run) -> None:
-        """Give the context the id of the new cluster, and drop the endpoints that do not lead to that cluster.
-
-        If no endpoint is left, the context gets the members' URLs.
-        """
-        settings = run.session.settings
-        client = run.session.etcd
-        cluster_id = self._cluster_id
-        urls = [member.client_urls[0] for member in self.params.members.values()]
-        name = settings.context_name
-        entry = settings.context
-        if name is not None and entry is not None and settings.endpoints_are_of_context:
-            kept = [url for url in settings.endpoints if url in urls or client.cluster_at(url) == cluster_id]
-            pinned_id = cluster_id if entry.cluster_id else None  # a context without a cluster id does not get one
-            followed = msgspec.structs.replace(entry, cluster_id=pinned_id)
-            if len(kept) < len(settings.endpoints):
-                followed = msgspec.structs.replace(followed, endpoints=tuple(kept or urls))
-            if followed != entry:
-                add_context(name, followed, replace=True)
-        client.follow(cluster_id, urls)
+    def _switch_to_new_cluster(self, run: Run) -> None:
+        """Make the context, and this command's client, expect the new cluster."""
+        member_urls = [member.client_urls[0] for member in self.params.members.values()]
+        _update_context(run.session, self._cluster_id, member_urls)
+        run.session.etcd.follow(self._cluster_id, member_urls)
 
     # -- undo --------------------------------------------------------------------------------------
 
@@ -366,7 +393,10 @@ class EtcdRestore(Runbook):
 
     def why_final(self, run: Run) -> str:
         serves = self.state.serves or any(cluster == self._cluster_id for _node, cluster in self._sighted(run))
-        return _SERVES if serves and run.has_begun("start") and self._successor(run) is None else ""
+        if not serves or not run.has_begun("start"):
+            return ""
+        is_replaced = self._successor(run) is not None
+        return "" if is_replaced else _SERVES
 
     def why_no_undo(self, run: Run) -> str | None:
         """Return a reason if any member has answered for the restored cluster.
@@ -384,11 +414,16 @@ class EtcdRestore(Runbook):
             self._note_serving(run, clusters)
             if self.state.serves:
                 return _SERVES
-            running_silently = listening(self.params.members).keys() - clusters.keys()
-            may_elect = len(running_silently) >= majority(len(self._nodes))
-            if not may_elect or not again():
-                call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
-                return None
+            if not self._may_elect(answering=clusters) or not again():
+                break
+        # A member whose login does not finish seems silent, although it may serve. `check_login` raises in that case.
+        call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
+        return None
+
+    def _may_elect(self, answering: Collection[int]) -> bool:
+        """Return whether a majority of the members runs without answering, and so may be about to elect a leader."""
+        running_silently = [node for node in listening(self.params.members) if node not in answering]
+        return len(running_silently) >= majority(len(self._nodes))
 
     def _put_back(self, run: Run) -> None:
         """Give each member its old data back, and start the members that ran before. Continue past a member that fails.
@@ -406,30 +441,32 @@ class EtcdRestore(Runbook):
         # The members to start in the end: those that ran at the plan, and those that have returned since.
         ran = {*state.running, *self._returned(run, answering)}
 
-        touched = [node for node in driven if node in state.stopping and node not in state.back]
-        loaded = touched if run.has_begun("load") else []
-        loaded_by_hand, stopped_by_hand = self._changed_by_hand(run, answering)
-        to_start = [node for node in (*touched, *stopped_by_hand) if node in ran]
+        # The driven members that the run has stopped, and that no earlier attempt of this undo has put back.
+        stopped = [node for node in driven if node in state.stopping and node not in state.back]
+        loaded = stopped if run.has_begun("load") else []
+        by_hand = self._changed_by_hand(run, answering)
+        to_start = [node for node in (*stopped, *by_hand.stopped) if node in ran]
 
         old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
-        phases: list[_Phase] = [
-            (loaded, lambda node: self._driver(run, node).stop()),
-            (loaded, lambda node: self._act(run, node, "restore")),
-            (loaded_by_hand, lambda node: self._act(run, node, "stop restore", "stop it, and put its old data back")),
-            (to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster)),
+        phases = [
+            _Phase(loaded, lambda node: self._driver(run, node).stop()),
+            _Phase(loaded, lambda node: self._act(run, node, "restore")),
+            _Phase(by_hand.loaded, lambda node: self._act(run, node, "stop restore", "stop it, and put its old data back")),
+            _Phase(to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster)),
         ]
         failed = self._undo_in_phases(run, phases)
-        state.back = [*state.back, *(node for node in touched if node not in failed)]
+        state.back = [*state.back, *(node for node in stopped if node not in failed)]
         run.save()
-        self._report_put_back(run, failed, left_to_person={*loaded_by_hand, *ran.intersection(stopped_by_hand)})
+        to_start_by_hand = ran.intersection(by_hand.stopped)
+        self._report_put_back(run, failed, left_to_person={*by_hand.loaded, *to_start_by_hand})
 
-    def _changed_by_hand(self, run: Run, answering: Collection[int]) -> tuple[list[int], list[int]]:
-        """Return the silent members that a person may have loaded, and those that a person may have stopped."""
+    def _changed_by_hand(self, run: Run, answering: Collection[int]) -> _ChangedByHand:
         driven = self._driven(run)
         silent = [node for node in self._nodes if node not in driven and node not in answering]
         if run.has_begun("start"):  # that step asks a person to stop, load and start
-            return silent, silent
-        return [], [node for node in silent if not self._driver(run, node).machine.listens()]
+            return _ChangedByHand(loaded=silent, stopped=silent)
+        not_listening = [node for node in silent if not self._driver(run, node).machine.listens()]
+        return _ChangedByHand(loaded=[], stopped=not_listening)
 
     def _undo_in_phases(self, run: Run, phases: Sequence[_Phase]) -> dict[int, CtlError]:
         """Carry out the phases in order, and return the members that failed. Later phases skip these members.
@@ -508,22 +545,26 @@ class EtcdRestore(Runbook):
         driven = set(self._driven(run))
         limit = human_seconds(self.params.timeout_s)
         resume = Command("runs resume", run.run_id)
+
+        def waits_for_person(pending: list[int]) -> bool:
+            return not driven.issuperset(pending)
+
         pending = nodes
         try:
-            if not driven.issuperset(pending):
+            if waits_for_person(pending):
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
-            while True:
-                pending = missing()
-                if not pending or not again():
+            while pending := missing():
+                if not again():
                     break
         except KeyboardInterrupt:
-            if driven.issuperset(pending):
+            if not waits_for_person(pending):
                 raise
-        if pending:
-            message = f"{node_list(pending, 'is', 'are')} not {goal}"
-            if driven.issuperset(pending):
-                raise CtlError("not_observed", f"{message} after {limit}", hint=READ_THE_LOG)
+        if not pending:
+            return
+        message = f"{node_list(pending, 'is', 'are')} not {goal}"
+        if waits_for_person(pending):
             raise CtlError(AWAITS_OPERATOR, f"{message} yet", hint=TYPE_THEM)
+        raise CtlError("not_observed", f"{message} after {limit}", hint=READ_THE_LOG)
 
     def _clusters(self, run: Run, members: Mapping[int, Member] | None = None) -> dict[int, str]:
         """Return the id of the cluster for which each member answers. By default, the restored members are asked.
@@ -533,15 +574,16 @@ class EtcdRestore(Runbook):
         """
         members = self.params.members if members is None else members
         with _explaining_old_passwords(run):
-            found = call_all(run.session.etcd.cluster_at, [member.client_urls[0] for member in members.values()])
-        return {node: cluster for node, cluster in zip(members, found, strict=True) if cluster is not None}
+            cluster_ids = call_all(run.session.etcd.cluster_at, [member.client_urls[0] for member in members.values()])
+        return {node: cluster for node, cluster in zip(members, cluster_ids, strict=True) if cluster is not None}
 
     def _returned(self, run: Run, clusters: Mapping[int, str]) -> list[int]:
         """Return the members that answer for a cluster other than the new cluster, or have done so since the stop."""
         if "stop" not in run.progress.done:
             return []
         answers = [*clusters.items(), *self._clusters(run, self.params.given_up).items(), *self._sighted(run)]
-        return sorted({*self.state.returned, *(node for node, cluster in answers if cluster != self._cluster_id)})
+        in_other_cluster = {node for node, cluster in answers if cluster != self._cluster_id}
+        return sorted(in_other_cluster.union(self.state.returned))
 
     def _sighted(self, run: Run) -> set[tuple[int, str]]:
         """Return the members that any command of this machine has seen answering, each with the id of the cluster."""
@@ -557,7 +599,7 @@ class EtcdRestore(Runbook):
         if self._cluster_id in answered and not self.state.serves:
             self.state.serves = True
             run.save()
-            self._follow(run)
+            self._switch_to_new_cluster(run)
 
     def _survey_members(self, run: Run, started: Sequence[int] = ()) -> list[int]:
         """Ask all members, record what their answers show, and return those that do not answer for the new cluster.
@@ -571,18 +613,22 @@ class EtcdRestore(Runbook):
         """
         clusters = self._clusters(run)
         self._note_serving(run, clusters)
-        waiting = [node for node in self._nodes if clusters.get(node) != self._cluster_id]
         for node in started:
-            self._driver(run, node).check_runs()
-            if node in waiting and node in clusters:
-                self._driver(run, node).stop_stranger(f"for the cluster {clusters[node]}, so its data was not replaced")
+            driver = self._driver(run, node)
+            driver.check_runs()
+            if node in clusters and clusters[node] != self._cluster_id:
+                driver.stop_stranger(f"for the cluster {clusters[node]}, so its data was not replaced")
+        self._refuse_if_old_cluster_is_back(run, clusters)
+        return [node for node in self._nodes if clusters.get(node) != self._cluster_id]
+
+    def _refuse_if_old_cluster_is_back(self, run: Run, clusters: Mapping[int, str]) -> None:
+        """Record the members that have returned. If there are any, stop for the operator, unless the rule is overridden."""
         self.state.returned = self._returned(run, clusters)
         run.save()
         rule = old_cluster_stopped(self.state.returned, run.run_id, can_undo=not self.state.serves)
         if rule.verdict.refuses and rule.rule not in run.overrides:
             message = f"{rule.measured}. Do not run any command that was printed earlier"
             raise CtlError(AWAITS_OPERATOR, message, hint=rule.hint, rule_ids=[rule.rule])
-        return waiting
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         state = self.state
@@ -600,22 +646,46 @@ class EtcdRestore(Runbook):
         }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
-        reload = "need no restart, because their watches end and they reload their keys"
-        clients = reload if data["bumped"] else "RESTART ALL OF THEM: the revision went back"
-        return [
+        if data["bumped"]:
+            clients = "need no restart, because their watches end and they reload their keys"
+        else:
+            clients = "RESTART ALL OF THEM: the revision went back"
+        lines: list[Part] = [
             f"Cluster {data['cluster']} is restored on {node_list(data['nodes'])}. All members have the same data.",
             f"  id:        {data['cluster_id']}",
             f"  revision:  {data['revision']}, with the keys of revision {data['snapshot_revision']}",
             f"  clients:   {clients}",
             f"  old data:  {data['retired']} in each data directory",
-            *([f"  snapshot:  {data['backup']}", f"  note:      {KEPT_SNAPSHOT}"] if data["backup"] else []),
-            *([f"  warning:   {never_start(data['left_out'])}"] if data.get("left_out") else []),
-            Labelled("  next:      ", Advice("take a new backup", Command("backup save", FILE))),
         ]
+        if data["backup"]:
+            lines += [f"  snapshot:  {data['backup']}", f"  note:      {KEPT_SNAPSHOT}"]
+        if data.get("left_out"):
+            lines.append(f"  warning:   {never_start(data['left_out'])}")
+        lines.append(Labelled("  next:      ", Advice("take a new backup", Command("backup save", FILE))))
+        return lines
 
 
 def _archives(run: Run) -> Path:
     return runs_path() / f"{run.run_id}.members"
+
+
+def _update_context(session: Session, cluster_id: str, member_urls: Sequence[str]) -> None:
+    """Give the context the id of the new cluster, and drop the endpoints that do not lead to that cluster.
+
+    If no endpoint is left, the context gets the members' URLs.
+    """
+    settings = session.settings
+    name = settings.context_name
+    entry = settings.context
+    if name is None or entry is None or not settings.endpoints_are_of_context:
+        return
+    kept = [url for url in settings.endpoints if url in member_urls or session.etcd.cluster_at(url) == cluster_id]
+    pinned_id = cluster_id if entry.cluster_id else None  # a context without a cluster id does not get one
+    updated = msgspec.structs.replace(entry, cluster_id=pinned_id)
+    if len(kept) < len(settings.endpoints):
+        updated = msgspec.structs.replace(updated, endpoints=tuple(kept or member_urls))
+    if updated != entry:
+        add_context(name, updated, replace=True)
 
 
 @contextmanager

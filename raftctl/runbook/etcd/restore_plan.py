@@ -141,9 +141,10 @@ def listening(members: Mapping[int, Member]) -> dict[int, str]:
     """Return an address of each member that accepts connections. Without a quorum, a running member may
     answer no request.
     """
-    places = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
-    answers = call_all(lambda place: accepts_connections(place[1], CONNECT_S), places)
-    return dict(place for place, is_open in zip(places, answers, strict=True) if is_open)
+    addresses = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
+    urls = [url for _node, url in addresses]
+    are_open = call_all(lambda url: accepts_connections(url, CONNECT_S), urls)
+    return {node: url for (node, url), is_open in zip(addresses, are_open, strict=True) if is_open}
 
 
 def restores(cluster: str) -> list[RunFile]:
@@ -156,7 +157,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     cluster = session.settings.context_name or ""
     running = listening(params.members)
     earlier = restores(cluster)
-    size = _database_bytes(params, observed)
+    needed_here = _bytes_needed_here(_database_bytes(params, observed), len(params.members))
     state = _first_state(params, session, observed, running, earlier)
     machines = [
         locate(session, state, node, params.drivers[node], Place.of(member))
@@ -167,8 +168,7 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
         members_known(observed, running, moved=params.given_up),
         left_out_stopped(listening(params.given_up)),
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
-        # Room for the archive of each member, for the directory that is being built, and for the saved snapshot.
-        _has_space((size + LOG_BYTES) * (len(params.members) + 1) + size),
+        _has_space(needed_here),
         *drivers_work(machines, check_machines(session, machines), Needs(load_bytes=state.load_bytes)),
         _no_other_restore(earlier),
         no_lock(observed, NO_NODE, lock_holder) if observed.statuses else _LOCK_UNKNOWN,
@@ -189,6 +189,14 @@ def _database_bytes(params: EtcdRestoreParams, observed: Observation) -> int:
     of_survivor = best.etcd.size_bytes if best and best.etcd else 0
     of_file = params.file.size_bytes if params.file else 0
     return max(of_file, of_survivor)
+
+
+def _bytes_needed_here(database_bytes: int, member_count: int) -> int:
+    """Return the space that a restore needs on this machine."""
+    directory_bytes = database_bytes + LOG_BYTES
+    archives_bytes = directory_bytes * member_count
+    # Besides the archives of the members, there are the directory that is being built and the saved snapshot.
+    return archives_bytes + directory_bytes + database_bytes
 
 
 def _first_state(
@@ -224,12 +232,15 @@ def _sentences(
     source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
     bumped = f", at revision {state.revision}, with all earlier revisions compacted" if state.revision else ""
     saved = f"of node {best.node_id} in the directory of the journal" if best else "if a member answers by then"
-    places = [f"node {one.node} ({one.place.name} at {one.place.client_url}) {one.how_driven}" for one in machines]
+    replacements = [
+        f"replace the data of node {one.node} ({one.place.name} at {one.place.client_url}) {one.how_driven}"
+        for one in machines
+    ]
     return [
         f"save a snapshot {saved}",
         f"prepare the new data of {node_list(nodes)} from {source}{bumped}",
         f"stop {node_list(nodes)}",
-        Advice(*(f"replace the data of {place}" for place in places)),
+        Advice(*replacements),
         "start the members as a new cluster (no rollback is possible once a majority runs)",
         f"compare their data, and switch context {state.cluster} to the new cluster",
     ]
@@ -240,8 +251,8 @@ def _source_rules(params: EtcdRestoreParams, observed: Observation) -> list[Find
     file = params.file
     if file is None:
         return [quorum_lost(observed)]
-    known = [*params.members.values(), *params.left_out.values(), *params.before.values()]
-    return [_snapshot_intact(file), same_cluster(_peer_urls(file.members), _peer_urls(known), params.own_urls)]
+    members = [*params.members.values(), *params.left_out.values(), *params.before.values()]
+    return [_snapshot_intact(file), same_cluster(_peer_urls(file.members), _peer_urls(members), params.own_urls)]
 
 
 def _snapshot_intact(file: SnapshotFile) -> Finding:
@@ -260,17 +271,8 @@ def _no_other_restore(earlier: Sequence[RunFile]) -> Finding:
 
 def _losses(params: EtcdRestoreParams, observed: Observation) -> list[Hint]:
     """Return the notes that say which data is lost, and which is kept."""
-    file = params.file
-    present = highest_revision(observed)
     given_up = sorted(params.given_up)
-    notes = list[Hint]()
-    if file is None:
-        notes.append(f"writes after revision {present} are lost, even if the other members acknowledged them")
-    else:
-        now = f" (the cluster is at revision {present})" if present else ""
-        notes.append(f"every write after revision {file.revision} is lost{now}")
-        if observed.quorum.is_lost and present > file.revision:
-            notes.append("a survivor has newer data: to keep it, use --from-survivor instead of the file")
+    notes: list[Hint] = [*_lost_writes(params.file, observed)]
     if silent := [node for node in sorted(params.members) if observed.status(node) is None]:
         unreachable = f"{node_list(silent, 'is', 'are')} unreachable, and may have newer data"
         instead = "if a member is only stopped or cut off, bring it back instead of restoring"
@@ -282,12 +284,24 @@ def _losses(params: EtcdRestoreParams, observed: Observation) -> list[Hint]:
     return notes
 
 
+def _lost_writes(file: SnapshotFile | None, observed: Observation) -> list[str]:
+    """Return the notes that say from which revision on the writes are lost. Without a file, a survivor is restored."""
+    cluster_revision = highest_revision(observed)
+    if file is None:
+        return [f"writes after revision {cluster_revision} are lost, even if the other members acknowledged them"]
+    comparison = f" (the cluster is at revision {cluster_revision})" if cluster_revision else ""
+    notes = [f"every write after revision {file.revision} is lost{comparison}"]
+    if observed.quorum.is_lost and cluster_revision > file.revision:
+        notes.append("a survivor has newer data: to keep it, use --from-survivor instead of the file")
+    return notes
+
+
 def _cautions(params: EtcdRestoreParams, session: Session, observed: Observation, state: EtcdRestoreState) -> list[str]:
     """Return the notes on newer data, on the quota and on passwords, as far as they apply."""
     notes = []
-    known = state.known_revision or 0
-    if known > highest_revision(observed):
-        notes.append(f"this context has seen revision {known}, so a member that does not answer has newer data")
+    seen_revision = state.known_revision or 0
+    if seen_revision > highest_revision(observed):
+        notes.append(f"this context has seen revision {seen_revision}, so a member that does not answer has newer data")
     restored_bytes = params.file.size_bytes if params.file else _database_bytes(params, observed)
     if params.quota_bytes and restored_bytes > params.quota_bytes * QUOTA_SHARE_MAX:
         sizes = f"the database has {human_bytes(restored_bytes)}, and the quota is {human_bytes(params.quota_bytes)}"
@@ -311,6 +325,7 @@ def _peer_urls(members: Iterable[Member]) -> list[str]:
 
 
 def _has_space(needed: int) -> Finding:
+    """Return the rule `space` for the directory of the journals, or for its nearest parent if it does not exist yet."""
     folder = next(path for path in (runs_path(), *runs_path().absolute().parents) if path.exists())
     free = shutil.disk_usage(folder).free
     measured = f"{human_bytes(free)} free"
