@@ -129,7 +129,7 @@ class Raft(Writes, EngineView):
             TransportError: The transport cannot listen on its address.
         """
         restored = msgspec.structs.replace(restore_node(log, snapshots, state_machine), excluded=excluded)
-        over = asyncio.Event()
+        has_ended = asyncio.Event()
         loop = EngineLoop(
             make_engine(config, me, restored, random or chance.Random().random),  # noqa: S311 (spreads timeouts, guards nothing)
             config=config,
@@ -140,9 +140,9 @@ class Raft(Writes, EngineView):
             last_index=restored.last.index,
             applied=restored.applied,
             membership=membership_at(restored),
-            ended=over.set,
+            ended=has_ended.set,
         )
-        raft = cls(RunningEngine(loop, transport, state_machine, snapshots, over, names, log))
+        raft = cls(RunningEngine(loop, transport, state_machine, snapshots, has_ended, names, log))
         try:
             await transport.start(loop)
         except BaseException:
@@ -169,7 +169,8 @@ class Raft(Writes, EngineView):
         """
         if self._loop.is_over:
             raise self._stopped()
-        if type(lease) is bool and type(wait_ms) is float and wait_ms >= 0.0:  # saves two calls for each read over HTTP
+        # Arguments that are valid as they are need no conversion. That saves two calls for each read over HTTP.
+        if type(lease) is bool and type(wait_ms) is float and wait_ms >= 0.0:
             return self._loop.read(lease, wait_ms, done)
         return self._loop.read(bool(lease), number("wait_ms", wait_ms), done)
 
@@ -303,16 +304,16 @@ class Raft(Writes, EngineView):
             Fatal: The engine has stopped.
         """
         check_addressable("add_learners", add_learners or (), self._running.transport)
-        named_voters = {*(voters or ()), *add_voters}
-        promotes_new_learner = any(peer.node_id in named_voters for peer in add_learners or ())
-        if blocking and promotes_new_learner:
-            # First add the learners and wait for them. The rest of the request is the second change.
+        takes_two_changes = _promotes_new_learner(add_learners or (), voters or (), add_voters)
+        if blocking and takes_two_changes:
+            # The first change only adds the learners, and waits until they have caught up.
             deadline = asyncio.get_running_loop().time() + wait_s
             joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
             if not joined.observed:
                 return joined
             joined_at = joined.effective["log_id"]
             assert isinstance(joined_at, LogId), joined_at
+            # The second change, below, is the rest of the request. It needs the membership that the first one made.
             add_learners = None
             expect = Expectation(membership_log_id=joined_at)
             wait_s = max(0.0, deadline - asyncio.get_running_loop().time())
@@ -391,7 +392,6 @@ class Raft(Writes, EngineView):
             StorageError: The snapshot cannot be read, or is corrupt.
             Fatal: The engine has stopped.
         """
-
         if not self._home.is_current:
             return await self._home.run(lambda: self.backup(stale=stale, timeout_s=timeout_s, backup_id=backup_id))
 
@@ -411,15 +411,19 @@ class Raft(Writes, EngineView):
     async def _stream_backup(
         self, store: KeyValueStore, *, stale: bool, backup_id: str, skip_damaged: bool = False
     ) -> BackupStream:
-        """Like `backup`, but in one pass over `store`, this engine's state machine. The HTTP API
-        uses this.
+        """Create a backup for the HTTP API, in one pass over `store`, which is this engine's state machine.
+
+        As in `backup`, a quorum first confirms that this node is up to date. Both `stale` and `skip_damaged`
+        leave that out.
         """
 
         async def membership_after(log_id: LogId) -> StoredMembership:
-            return (await self.wait(SNAPSHOT_WAIT_S).applied_index_at_least(log_id.index)).committed_membership
+            metrics = await self.wait(SNAPSHOT_WAIT_S).applied_index_at_least(log_id.index)
+            return metrics.committed_membership
 
         self._check_trusted()
-        confirm = None if stale or skip_damaged else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S)
+        needs_quorum = not stale and not skip_damaged
+        confirm = (lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S)) if needs_quorum else None
         return await self._running.backups.stream(
             store, backup_id=backup_id, confirm=confirm, membership_after=membership_after, skip_damaged=skip_damaged
         )
@@ -436,7 +440,8 @@ class Raft(Writes, EngineView):
             Fatal: The engine has stopped.
         """
         self._check_running()
-        flags = self._running.flags = runtime_flags("flags", flags)
+        flags = runtime_flags("flags", flags)
+        self._running.flags = flags
         if self._home.is_here:
             self._loop.post(RuntimeFlagsChanged(flags))
         else:
@@ -530,6 +535,12 @@ class Raft(Writes, EngineView):
                 logger.exception("the function passed to record_with failed on %s", event)
 
         self._loop.record_with(guarded)
+
+
+def _promotes_new_learner(new_learners: Collection[PeerId], voters: Collection[int], add_voters: Collection[int]) -> bool:
+    """Return whether one request both adds a node as a learner and names it as a voter."""
+    named_voters = {*voters, *add_voters}
+    return any(peer.node_id in named_voters for peer in new_learners)
 
 
 def _ids(node_ids: Collection[int]) -> frozenset[NodeId]:

@@ -115,19 +115,20 @@ class Session:
             Fatal: The engine has stopped.
         """
         with self._numbering:
-            serial = self._last = self._last + 1
+            self._last += 1
+            serial = self._last
             self._unanswered.add(serial)
-            floor = min(self._unanswered)
+            floor = min(self._unanswered)  # tells the state machine that no lower serial number is still awaited
         try:
             request = write_data(self.id, serial, floor, data)
-            outcome, may_be_repeated = await until_answered(self._send, request, timeout_s, self._cause, self._style)
+            outcome, earlier_attempt_unknown = await until_answered(self._send, request, timeout_s, self._cause, self._style)
         finally:
             with self._numbering:
                 self._unanswered.discard(serial)
         if not isinstance(outcome.result, Expired):
             return outcome
         detail = f"session {self.id} or its write {serial} is no longer known"
-        if may_be_repeated:
+        if earlier_attempt_unknown:
             hint = "read the state, and retry in a new session if the write is missing"
             raise OutcomeUnknown(
                 Refusal(RefusalCode.OUTCOME_UNKNOWN, f"{detail}; an earlier attempt may have been applied", hint=hint)
@@ -146,8 +147,14 @@ async def until_answered(
     """Retry `send` until it is answered. Return the answer, and whether an earlier attempt may have
     been applied.
 
-    After the timeout, raise the last `OutcomeUnknown` if there was one, and otherwise the last
-    refusal.
+    A failed attempt is one of three kinds:
+
+    - It has no answer, so it may have been applied. The next attempt waits twice as long.
+    - It finds no leader, or an overloaded one, so it was not applied. It is repeated.
+    - Any other error ends the retries.
+
+    Once an attempt may have been applied, a later refusal cannot prove that the data was not. So the
+    caller then gets `OutcomeUnknown` in place of every error but `Fatal`.
 
     Args:
         cause: Returns why no answer may come, for the error message.
@@ -156,7 +163,7 @@ async def until_answered(
     now = style.now
     deadline = now() + timeout_s
     attempt_s = ATTEMPT_S * scale
-    unknown: OutcomeUnknown | None = None  # set once an attempt may have been applied
+    unknown_outcome: OutcomeUnknown | None = None  # set once an attempt may have been applied
     while True:
         final_error: RaftError  # what to raise if no time is left for another attempt
         try:
@@ -164,18 +171,18 @@ async def until_answered(
         except (TimeoutError, OutcomeUnknown) as error:
             attempt_s *= 2
             if isinstance(error, TimeoutError) or error.code is RefusalCode.TIMED_OUT:
-                unknown = OutcomeUnknown(timed_out(timeout_s, cause()))
+                unknown_outcome = OutcomeUnknown(timed_out(timeout_s, cause()))
             else:
-                unknown = error
-            final_error = unknown
+                unknown_outcome = error
+            final_error = unknown_outcome
         except (ForwardToLeader, Overloaded) as error:
-            final_error = unknown or error
+            final_error = unknown_outcome or error
         except RaftError as error:
-            if unknown is None or isinstance(error, Fatal):
+            if unknown_outcome is None or isinstance(error, Fatal):
                 raise
-            raise unknown from error  # the error refuses this attempt, and says nothing about the earlier attempts
+            raise unknown_outcome from error
         else:
-            return answer, unknown is not None
+            return answer, unknown_outcome is not None
         if now() + RETRY_S >= deadline:
             raise final_error
         await style.sleep(RETRY_S)

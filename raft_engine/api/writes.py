@@ -27,6 +27,7 @@ class Writes(Requests):
         super().__init__(loop)
         self._thread = self._home.thread
         self._check = check_of(state_machine)
+        """The state machine's own `check` of a write's data, or None if it has none."""
         self._write_unchecked = loop.write_from_loop
         """A write without `check`, for the routes of the key-value store, which check the data themselves."""
 
@@ -136,10 +137,12 @@ class Writes(Requests):
         loop = asyncio.get_running_loop()
         if loop is not self._home.loop:
             return await self._home.run(lambda: self.client_write(data, timeout_s=timeout_s, expect=expect))
-        if timeout_s is not None and type(timeout_s) is not int:
+        if timeout_s is not None and type(timeout_s) is not int:  # an int, such as the default, is used as it is
             timeout_s = number("timeout_s", timeout_s)
         if expect is not NOTHING_EXPECTED:
             return await self.write(data, expect=expect).applied(timeout_s=timeout_s)
+
+        # A write without conditions needs no `PendingWrite`, and only one future.
         answer: asyncio.Future[Outcome] = loop.create_future()
         ticket = self.submit_write(data, resolve(answer))
         deadlines = self._home.deadlines
@@ -198,7 +201,8 @@ class Writes(Requests):
         expect = expectation("expect", expect)
         try:
             loop = asyncio.get_running_loop()
-        except RuntimeError:  # there is no event loop here; in another thread, `check` raises a clearer error
+        except RuntimeError:
+            # No event loop runs here. If this is not the engine's thread, the next line raises a clearer error.
             self._home.check("await raft.client_write(data), or raft_engine.sync")
             raise
         committed: asyncio.Future[Outcome] = loop.create_future()
@@ -230,7 +234,9 @@ class Writes(Requests):
         if not self._home.is_here:
             self._check_data(data)
             self._home.loop.call_soon_threadsafe(self._loop.write, data, _ignore)
-        elif self.submit_write(data, _ignore) == NO_TICKET:
+            return
+        ticket = self.submit_write(data, _ignore)
+        if ticket == NO_TICKET:
             detail = "too many requests are waiting; nothing was accepted"
             raise Overloaded(Refusal(RefusalCode.OVERLOADED, detail, hint="try again later"))
 
@@ -260,30 +266,33 @@ class Writes(Requests):
             timeout_s = number("timeout_s", timeout_s)
         for data in datas:
             self._check_data(data)
+
         outcomes: list[WriteOutcome | Refusal | None] = [None] * len(datas)
-        left = len(datas)
+        waiting_count = len(datas)
         all_done = asyncio.Event()
 
-        def keep(position: int, outcome: WriteOutcome | Refusal) -> None:
-            nonlocal left
+        def record_outcome(position: int, outcome: WriteOutcome | Refusal) -> None:
+            nonlocal waiting_count
             outcomes[position] = outcome
-            left -= 1
-            if left == 0:
+            waiting_count -= 1
+            if waiting_count == 0:
                 all_done.set()
 
-        tickets = [self._loop.write(data, functools.partial(keep, position)) for position, data in enumerate(datas)]
+        tickets = [
+            self._loop.write(data, functools.partial(record_outcome, position)) for position, data in enumerate(datas)
+        ]
         try:
-            if datas:
+            if datas:  # an empty batch would never set the event
                 await wait_set(all_done, timeout_s)
         finally:
             # A write that has timed out, but still waits to be appended, is withdrawn and has no effect.
             withdrawn = [self._loop.withdraw(ticket) for ticket in tickets]
 
-        def unanswered(*, was_withdrawn: bool) -> Refusal:
+        def timeout_refusal(*, was_withdrawn: bool) -> Refusal:
             return not_taken(timeout_s) if was_withdrawn else timed_out(timeout_s, self.why_not_committed())
 
         return [
-            outcome or unanswered(was_withdrawn=was_withdrawn)
+            outcome or timeout_refusal(was_withdrawn=was_withdrawn)
             for outcome, was_withdrawn in zip(outcomes, withdrawn, strict=True)
         ]
 

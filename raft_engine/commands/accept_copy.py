@@ -58,33 +58,50 @@ def run(options: argparse.Namespace) -> int:
         identity = data_dir.identity
         _refuse_if_outdated(path, identity, identity.fenced)
         evidence = _gather(path, identity, _tls(options))
-        for line in _summary(path, identity, evidence):
-            say(line)
-        if evidence.silent and options.config is None:
-            say(f"if the nodes use TLS, use --config {quote(here().config)}: its certificates are needed to reach them")
-        if evidence.runs_at:
-            raise WouldLose(
-                f"node {node_id} runs at {evidence.runs_at}, on another directory; nothing was changed",
-                path=str(path),
-                hint="to move the node here, stop that process and copy its directory again",
-            )
+        _say_evidence(options, path, identity, evidence)
+        _refuse_if_runs_elsewhere(path, node_id, evidence)
         _refuse_if_outdated(path, identity, evidence.outdated)
-        # A voter can confirm the copy only if it answers, and does not run on a copy itself.
-        voters_can_confirm = evidence.knows_members and not evidence.silent and not evidence.on_copies
-        if voters_can_confirm:
+        if _voters_can_confirm(evidence):
             say(f"nothing was changed: start node {node_id}, and the other voters will confirm this copy")
             return DONE
         if not _confirmed(options, cluster, _question(node_id, evidence)):
             return not_confirmed(options)
         if identity.copied is Copied.RUNNING:
-            # Even the newest copy may be inconsistent if its files were being written while they were copied. The
-            # note makes the node distrust its state until it has been compared with that of the other nodes.
-            directory = data_dir.state_machine_path
-            write_note(directory, msgspec.structs.replace(read_note(directory), is_copy=True))
+            _mark_as_copy(data_dir.state_machine_path)
         data_dir.accept_copy()
         note_change(path, node_id, "accept-copy")
     say(f"the copy is accepted: node {node_id} participates after its next start")
     return DONE
+
+
+def _say_evidence(options: argparse.Namespace, path: Path, identity: Identity, evidence: Evidence) -> None:
+    for line in _summary(path, identity, evidence):
+        say(line)
+    if evidence.silent and options.config is None:
+        say(f"if the nodes use TLS, use --config {quote(here().config)}: its certificates are needed to reach them")
+
+
+def _voters_can_confirm(evidence: Evidence) -> bool:
+    """Return whether the other voters are known, and each of them answers and does not run on a copy itself."""
+    return evidence.knows_members and not evidence.silent and not evidence.on_copies
+
+
+def _mark_as_copy(state_machine_path: Path) -> None:
+    """Make the node distrust its state until that has been compared with the state of the other nodes.
+
+    Even the newest copy may be inconsistent if its files were being written while they were copied.
+    """
+    note = read_note(state_machine_path)
+    write_note(state_machine_path, msgspec.structs.replace(note, is_copy=True))
+
+
+def _refuse_if_runs_elsewhere(path: Path, node_id: int, evidence: Evidence) -> None:
+    if evidence.runs_at:
+        raise WouldLose(
+            f"node {node_id} runs at {evidence.runs_at}, on another directory; nothing was changed",
+            path=str(path),
+            hint="to move the node here, stop that process and copy its directory again",
+        )
 
 
 def _refuse_if_outdated(path: Path, identity: Identity, outdated: str) -> None:
@@ -125,37 +142,43 @@ def _gather(path: Path, identity: Identity, tls: NodeTls) -> Evidence:
 def _summary(path: Path, identity: Identity, evidence: Evidence) -> Iterator[str]:
     """Yield a line about this copy, about each other voter, and about each other directory of the node nearby."""
     contact = load_contact(path, Files())
-    at = f"; at {contact.at} it held every acknowledged write" if contact is not None else ""
-    yield f"this copy of node {identity.node_id}: {_starts(identity.boot_count)}, log up to entry {evidence.last.index}{at}"
+    last_in_sync = f"; at {contact.at} it held every acknowledged write" if contact is not None else ""
+    yield f"this copy of node {identity.node_id}: {_extent(identity.boot_count, evidence.last.index)}{last_in_sync}"
     for node_id, answer in sorted(evidence.answers.items()):
-        also = " on a copied directory, too" if answer.copied else ""
-        yield f"node {node_id} runs{also}, with a log up to entry {answer.last.index}"
+        on_copy = " on a copied directory, too" if answer.copied else ""
+        yield f"node {node_id} runs{on_copy}, with a log up to entry {answer.last.index}"
     for node_id in evidence.silent:
         yield f"node {node_id} does not answer"
     if not evidence.knows_members:
         yield "the log contains no member list, so no other node can confirm this copy"
     for other in evidence.beside:
-        newer = ", which is newer" if (other.starts, other.last) > (identity.boot_count, evidence.last) else ""
-        yield f"{other.path} holds node {identity.node_id}, too: {_starts(other.starts)}, log up to entry {other.last.index}{newer}"
+        is_newer = (other.starts, other.last) > (identity.boot_count, evidence.last)  # the log only breaks a tie
+        remark = ", which is newer" if is_newer else ""
+        yield f"{other.path} holds node {identity.node_id}, too: {_extent(other.starts, other.last.index)}{remark}"
 
 
-def _starts(count: int) -> str:
-    return f"{count} start{'s' if count != 1 else ''}"
+def _extent(starts: int, last_index: int) -> str:
+    """Describe how far a directory has come: `3 starts, log up to entry 12`."""
+    noun = "start" if starts == 1 else "starts"
+    return f"{starts} {noun}, log up to entry {last_index}"
 
 
 def _question(node_id: NodeId, evidence: Evidence) -> str:
     """Return a text that says what accepting the copy does, and asks what only the operator can know."""
-    what = f"lets node {node_id} vote with this copy\nwrites that the node acknowledged after the copy was taken may be lost"
-    later = [other for other in evidence.on_copies if evidence.answers[other].last > evidence.last]
-    if later:
-        what += f"\nnode {later[0]} runs on a copy with later entries: accept that copy first"
+    lines = [
+        f"lets node {node_id} vote with this copy",
+        "writes that the node acknowledged after the copy was taken may be lost",
+    ]
+    on_later_copies = [other for other in evidence.on_copies if evidence.answers[other].last > evidence.last]
+    if on_later_copies:
+        lines.append(f"node {on_later_copies[0]} runs on a copy with later entries: accept that copy first")
     if evidence.silent:
         noun = "nodes" if len(evidence.silent) > 1 else "node"
-        gone = f"{noun} {' and '.join(map(str, evidence.silent))}"
-        what += f"\ncontinue only if {gone} will not return, and no later copy of node {node_id} exists"
+        silent_ids = " and ".join(map(str, evidence.silent))
+        lines.append(f"continue only if {noun} {silent_ids} will not return, and no later copy of node {node_id} exists")
     if not evidence.knows_members:
-        what += f"\ncontinue only if node {node_id} has not run on another directory since this copy was taken"
-    return what
+        lines.append(f"continue only if node {node_id} has not run on another directory since this copy was taken")
+    return "\n".join(lines)
 
 
 def _confirmed(options: argparse.Namespace, cluster: str, what: str) -> bool:

@@ -34,7 +34,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     from raft_engine.common.installer.install import install
-    from raft_engine.common.installer.machine import ROOT, InstallError, Request
+    from raft_engine.common.installer.machine import InstallError, Request
     from raft_engine.common.installer.timers import TIMERS
 
     directory = options.directory.absolute()
@@ -54,22 +54,35 @@ def run(options: argparse.Namespace) -> int:
         allows_revoked=options.allow_revoked,
         dry_run=options.dry_run,
     )
-    for place in (Path(environment).resolve(), Path(sys.executable).resolve()):
-        if any(place.is_relative_to(ROOT / hidden) for hidden in _HIDDEN):
-            return _refuse(options, f"a service cannot run {place}; install the package in /opt, with the system's Python")
+    if (hidden := _hidden_from_service(environment)) is not None:
+        return _refuse(options, f"a service cannot run {hidden}; install the package in /opt, with the system's Python")
     try:
         report = install(request)
     except InstallError as error:
         return _refuse(options, str(error))
     if "tokens" in files:
         report.problems += _clients_still_valid(report.clients, files["tokens"])
+    _print_report(options, report)
+    return SETTINGS if report.problems else DONE
+
+
+def _hidden_from_service(environment: str) -> Path | None:
+    """Return the Python environment or its interpreter if that is in a directory which the service cannot see."""
+    from raft_engine.common.installer.machine import ROOT
+
+    for path in (Path(environment).resolve(), Path(sys.executable).resolve()):
+        if any(path.is_relative_to(ROOT / directory) for directory in _HIDDEN):
+            return path
+    return None
+
+
+def _print_report(options: argparse.Namespace, report: Report) -> None:
     if options.output == "json":
         print(_as_json(report, dry_run=options.dry_run))
     else:
         print(_as_text(report, dry_run=options.dry_run))
     for problem in report.problems:
         say(f"error: {problem}")
-    return SETTINGS if report.problems else DONE
 
 
 def _files_of(directory: Path, config: NodeConfig) -> dict[str, str]:

@@ -18,7 +18,7 @@ import sys
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DAMAGED, DONE
@@ -46,7 +46,7 @@ from raft_engine.lifecycle.new_cluster import (
     locked,
     opened,
 )
-from raft_engine.node_config import load_node_config
+from raft_engine.node_config import NodeConfig, load_node_config
 from raft_engine.server.certificate_watch import load_or_refuse
 from raft_engine.service.served_class import state_kind_named
 from raft_engine.storage.backup_format import LeftOut
@@ -106,38 +106,39 @@ def run(options: argparse.Namespace) -> int:
             check_plan(site, plan, identity)
         members = None
         if options.join is not None:
-            tls = NodeTls(load_or_refuse(config.tls, config.node_id))
-            members = members_of(options.join, site.directory, identity, tls)
-            _check_id(site, options.join, members)
+            members = members_of(options.join, site.directory, identity, _tls_of(config))
+            _check_id_is_free(site, options.join, members)
         if not _may_move_aside(options, site, identity):
             return not_confirmed(options)
-        left_out: list[LeftOut] = []
+
+        has_left_keys_out = False
         if plan is not None:
-            retired = _follow(site, kind, plan, identity, left_out)
+            retired, has_left_keys_out = _follow(site, kind, plan, identity)
         elif options.join is not None:
             retired = _join(site, options.join, members)
         else:
-            tls = NodeTls(load_or_refuse(config.tls, config.node_id))
-            retired = _restore(site, kind, options.backup, identity, tls, replaces=options.replace)
+            retired = _restore(site, kind, options.backup, identity, _tls_of(config), replaces=options.replace)
         _audit(options, site, retired)
     _name_old_data(site, retired)
     if here().is_service:
         say(f"to start the node: sudo systemctl start {SERVICE}")
-    if left_out:
+    if has_left_keys_out:
         say("another node may have these keys intact: see docs/disaster.md#every-copy-is-damaged")
-    return DAMAGED if left_out else DONE
+        return DAMAGED
+    return DONE
+
+
+def _tls_of(config: NodeConfig) -> NodeTls:
+    return NodeTls(load_or_refuse(config.tls, config.node_id))
 
 
 def _is_done(options: argparse.Namespace, plan: RecoveryPlan | None, identity: Identity, *, was_interrupted: bool) -> bool:
-    """Return whether the directory is already in the state that the command would produce, so that
-    a repetition puts nothing aside. A backup is restored again each time, because the data may have
-    changed.
-    """
+    """Return whether the directory is already as the command would leave it, so that a repetition moves nothing aside."""
     if plan is not None:
         return has_followed(plan, identity)
-    if options.join is None:
-        return False
-    return has_joined(options.join, identity) or (was_interrupted and identity.cluster_id == options.join)
+    if options.join is not None:
+        return has_joined(options.join, identity) or (was_interrupted and identity.cluster_id == options.join)
+    return False  # a backup is restored again each time, because the data may have changed
 
 
 def _may_move_aside(options: argparse.Namespace, site: Site, identity: Identity | None) -> bool:
@@ -155,10 +156,8 @@ def _report_done(options: argparse.Namespace, site: Site, directory: Locked, clu
         say(f"completed the interrupted command: {state}; start it")
         _name_old_data(site, directory.retired)
     else:
-        say(
-            f"{state} already; nothing was changed"
-            + (f"; its old data is in {directory.retired}" if directory.retired else "")
-        )
+        old_data = f"; its old data is in {directory.retired}" if directory.retired else ""
+        say(f"{state} already; nothing was changed{old_data}")
 
 
 def _audit(options: argparse.Namespace, site: Site, retired: str) -> None:
@@ -184,13 +183,23 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
     )
     say_left_out(about.left_out)
     say(f"start the node: it will be the only voter of cluster {begun.cluster_id}")
-    joining = f"raft-engine new-cluster --config node.toml --join {begun.cluster_id}"
-    say(f"on each other machine: {command_line(joining) if here().is_service else joining}")  # only services share a path
+    join_command = f"raft-engine new-cluster --config node.toml --join {begun.cluster_id}"
+    if here().is_service:  # only a service has the same paths on the other machines as on this one
+        join_command = command_line(join_command)
+    say(f"on each other machine: {join_command}")
     return begun.retired
 
 
-def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None, left_out: list[LeftOut]) -> str:
-    """Carry out a recovery plan, and return the name of the old data. Damaged keys are added to `left_out`."""
+class _Followed(NamedTuple):
+    """The result of a recovery plan on this node. `retired` is the name of the old data."""
+
+    retired: str
+    has_left_keys_out: bool
+
+
+def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> _Followed:
+    """Carry out a recovery plan, and list the damaged keys that it leaves out."""
+    left_out: list[LeftOut] = []
 
     def report(damaged: LeftOut) -> None:
         say_left_out(damaged)  # list the keys before the data is replaced, because a repetition would not list them
@@ -199,17 +208,16 @@ def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity 
     retired = follow_plan(site, kind, plan, identity, report)
     if site.node_id == plan.chosen:
         survivor = plan.survivor(site.node_id)
-        say(
-            f"node {site.node_id} has kept its whole log, up to entry {survivor.last.index if survivor is not None else '-'}"
-        )
+        last_index = survivor.last.index if survivor is not None else "-"
+        say(f"node {site.node_id} has kept its whole log, up to entry {last_index}")
         say(f"start the node: it will be the only voter of cluster {plan.new_cluster_id}")
         say("then run: raftctl recover finish")
     else:
         say(f"node {site.node_id} is empty, and waits to be added to cluster {plan.new_cluster_id}; start it")
-    return retired
+    return _Followed(retired, has_left_keys_out=bool(left_out))
 
 
-def _check_id(site: Site, cluster_id: str, members: Membership | None) -> None:
+def _check_id_is_free(site: Site, cluster_id: str, members: Membership | None) -> None:
     """Check that this node's id is free in the cluster that it joins.
 
     Raises:

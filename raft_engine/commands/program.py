@@ -6,8 +6,8 @@ import argparse
 import io
 import os
 import sys
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
 from raft_engine import __version__
 from raft_engine.build import describe_build
@@ -19,36 +19,48 @@ from raft_engine.common.deployment import working_on
 from raft_engine.common.signals import end_by_interrupt
 from raft_engine.errors import RaftError, StorageError
 
+
+class _Command(NamedTuple):
+    """A command of the program. `check_usage` returns what is wrong with the parsed options, if anything."""
+
+    name: str
+    summary: str
+    run: Callable[[argparse.Namespace], int]
+    add_options: Callable[[argparse.ArgumentParser], None]
+    check_usage: Callable[[argparse.Namespace], str | None] | None = None
+
+
 _COMMANDS: Final = (
-    ("serve", serve.SUMMARY, serve.run, serve.add_options, None),
-    ("install", install.SUMMARY, install.run, install.add_options, None),
-    ("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_config, None),
-    ("inspect", inspect.SUMMARY, inspect.run, inspect.add_options, wipe.check_usage),
-    ("backup", backup.SUMMARY, backup.run, backup.add_options, None),
-    ("wipe", wipe.SUMMARY, wipe.run, wipe.add_options, wipe.check_usage),
-    ("restore", wipe.RESTORE_SUMMARY, wipe.run_restore, wipe.add_restore_options, wipe.check_usage),
-    ("new-cluster", new_cluster.SUMMARY, new_cluster.run, new_cluster.add_options, new_cluster.check_usage),
-    ("set-address", set_address.SUMMARY, set_address.run, set_address.add_options, None),
-    ("accept-copy", accept_copy.SUMMARY, accept_copy.run, accept_copy.add_options, wipe.check_usage),
+    _Command("serve", serve.SUMMARY, serve.run, serve.add_options),
+    _Command("install", install.SUMMARY, install.run, install.add_options),
+    _Command("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_config),
+    _Command("inspect", inspect.SUMMARY, inspect.run, inspect.add_options, wipe.check_usage),
+    _Command("backup", backup.SUMMARY, backup.run, backup.add_options),
+    _Command("wipe", wipe.SUMMARY, wipe.run, wipe.add_options, wipe.check_usage),
+    _Command("restore", wipe.RESTORE_SUMMARY, wipe.run_restore, wipe.add_restore_options, wipe.check_usage),
+    _Command("new-cluster", new_cluster.SUMMARY, new_cluster.run, new_cluster.add_options, new_cluster.check_usage),
+    _Command("set-address", set_address.SUMMARY, set_address.run, set_address.add_options),
+    _Command("accept-copy", accept_copy.SUMMARY, accept_copy.run, accept_copy.add_options, wipe.check_usage),
 )
-"""For each command: its name, its summary, and the functions that run it, add its options and check them."""
 
 
 def run(arguments: Sequence[str] | None) -> int:
     """Run one command line, and return its exit code. With None, run the command line of the process."""
+    is_main_program = arguments is None  # otherwise other code has called this function, and owns the process
     parser = make_parser()
     options = parser.parse_args(arguments)
-    if arguments is None and isinstance(sys.stdout, io.TextIOWrapper):
+    if is_main_program and isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a path need not be UTF-8
     if options.check_usage and (wrong := options.check_usage(options)):
         parser.error(wrong)
     try:
-        with working_on(deployment_of(vars(options).get("config"), vars(options).get("directory"))):
+        deployment = deployment_of(getattr(options, "config", None), getattr(options, "directory", None))
+        with working_on(deployment):
             code: int = options.run(options)
     except RaftError as error:
         return _failed(error)
     except KeyboardInterrupt:
-        if arguments is None:  # running as the program itself, not called by other code
+        if is_main_program:
             end_by_interrupt()
         return INTERRUPTED
     except BrokenPipeError:
@@ -77,8 +89,8 @@ def make_parser() -> argparse.ArgumentParser:
     )
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
 
-    for name, text, run_command, add_options, check_usage in _COMMANDS:
-        command = commands.add_parser(name, help=text, description=text)
-        command.set_defaults(run=run_command, check_usage=check_usage)
-        add_options(command)
+    for command in _COMMANDS:
+        subparser = commands.add_parser(command.name, help=command.summary, description=command.summary)
+        subparser.set_defaults(run=command.run, check_usage=command.check_usage)
+        command.add_options(subparser)
     return parser

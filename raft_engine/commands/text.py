@@ -13,7 +13,8 @@ from raft_engine.types.membership import Membership, decode_membership
 
 Report = dict[str, Any]
 _NAMES_MAX: Final = 5
-_KINDS: Final = {
+_HEX_DIGITS_MAX: Final = 64
+_PROBLEM_LABELS: Final = {
     "lost_vote": "LOST VOTE",
     "lost_entries": "LOST ENTRIES",
     "rebuildable": "damaged",
@@ -45,15 +46,22 @@ def report_lines(report: Report) -> list[str]:
 def entry_line(stored: Entry) -> str:
     """Return one entry: `1180  term 5, leader 1  normal  put color (4 bytes) "blue"`."""
     entry = entry_report(stored)
-    what = entry["kind"]
-    if "command" in entry:
-        what += "  " + "; ".join(map(_operation, entry["command"]["operations"]))
-    elif stored.kind == EntryKind.MEMBERSHIP:
-        what += f"  {_members(decode_membership(stored.data))}"
-    elif entry["data_bytes"]:
-        shown = entry["data_hex"][:64]
-        what += f"  {entry['data_bytes']} bytes {shown}" + ("…" if len(shown) < len(entry["data_hex"]) else "")
+    content = _content(stored, entry)
+    what = entry["kind"] if content is None else f"{entry['kind']}  {content}"
     return f"{entry['index']:>10}  {_written_by(entry)}  {printable(what)}"
+
+
+def _content(stored: Entry, entry: Report) -> str | None:
+    """Return what an entry holds, in words or else in hex. Return None if it has no data. `entry` is its report."""
+    if "command" in entry:
+        return "; ".join(map(_operation, entry["command"]["operations"]))
+    if stored.kind == EntryKind.MEMBERSHIP:
+        return _members(decode_membership(stored.data))
+    if not entry["data_bytes"]:
+        return None
+    digits = entry["data_hex"]
+    ellipsis = "…" if len(digits) > _HEX_DIGITS_MAX else ""
+    return f"{entry['data_bytes']} bytes {digits[:_HEX_DIGITS_MAX]}{ellipsis}"
 
 
 def _written_by(entry_or_run: Report) -> str:
@@ -108,12 +116,12 @@ def _vote(hard_state: Report | None) -> list[str]:
         return [_row("vote", "-")]
     vote = hard_state["vote"]
     recovery = hard_state["recovery"]
-    given = f"term {vote['term']}"
+    text = f"term {vote['term']}"
     if vote["node_id"]:
-        given += f", for node {vote['node_id']}"
+        text += f", for node {vote['node_id']}"
     if vote["committed"]:
-        given += ", the leader of that term"
-    lines = [_row("vote", given)]
+        text += ", the leader of that term"
+    lines = [_row("vote", text)]
     if recovery is not None:
         lines.append(_row("recovering", f"until its log holds {log_id_text(recovery['until'])}: {recovery['reason']}"))
     return lines
@@ -123,17 +131,20 @@ def _log(log: Report | None) -> list[str]:
     if log is None:
         return [_row("log", "-")]
     last = log["last"]
-    there = f"entries {log['first_index']} to {last['index']}" if log["first_index"] is not None else "no entries"
+    extent = f"entries {log['first_index']} to {last['index']}" if log["first_index"] is not None else "no entries"
     if not log["is_complete"]:
-        there += " are readable, later ones are not"
-    lines = [_row("log", f"{there}; purged up to {log_id_text(log['purged'])}")]
+        extent += " are readable, later ones are not"
+    lines = [_row("log", f"{extent}; purged up to {log_id_text(log['purged'])}")]
     lines += _runs(log["runs"], last["index"] if last is not None else 0)
     lines += [_row("", _segment(segment)) for segment in log["segments"]]
     return lines
 
 
 def _runs(runs: list[Report], last_index: int) -> list[str]:
-    """Return a row for each run of entries. A run ends before the next one begins, or else at `last_index`."""
+    """Return a row for each *run*: the consecutive entries that one leader wrote in one term.
+
+    A run ends before the next one begins, or else at `last_index`.
+    """
     rows = []
     for position, run in enumerate(runs):
         is_last = position == len(runs) - 1
@@ -174,8 +185,9 @@ def _state_machine(state_machine: Report | None, unverified: list[str]) -> list[
     return [_row("state machine", f"applied {applied}, {keys}, {size}")]
 
 
-def _retired_directory(found: Report) -> str:
-    return f"{found['name']}, {human_bytes(found['size_bytes'])}" + (f": {found['reason']}" if found["reason"] else "")
+def _retired_directory(retired: Report) -> str:
+    text = f"{retired['name']}, {human_bytes(retired['size_bytes'])}"
+    return f"{text}: {retired['reason']}" if retired["reason"] else text
 
 
 def _verdict(report: Report) -> list[str]:
@@ -202,7 +214,7 @@ def _verdict(report: Report) -> list[str]:
 def _label(problem: Report) -> str:
     if problem["part"] == "state_machine" and problem["kind"] == "lost_entries":
         return "LOST DATA"
-    return _KINDS[problem["kind"]]
+    return _PROBLEM_LABELS[problem["kind"]]
 
 
 def _place(problem: Report) -> str:

@@ -11,27 +11,47 @@ from raftctl.output.tables import Column, Table
 from raftctl.text import human_bytes, human_ms, human_seconds, node_list, printable
 
 _PREFIXES: Final = 5
+"""How many prefixes get a row of their own without `-o wide`."""
 
 
 def vitals_view(observed: Observation, vitals: Vitals, *, wide: bool) -> list[Table | str]:
-    """Return tables with an empty line after each."""
+    """Return the sections, with an empty line after each. A section is a table, or a sentence that says why it is missing."""
+    sections = [
+        _usage_section(observed, vitals, wide=wide),
+        _members_section(observed, vitals),
+        _certificates_section(vitals),
+    ]
     view: list[Table | str] = []
-    if vitals.usage_error:
-        if observed.statuses:
-            view += [f"The size of each prefix is unknown: {printable(vitals.usage_error)}", ""]
-    elif vitals.usage:
-        columns = [Column("PREFIX"), Column("KEYS", right=True), Column("SIZE", right=True)]
-        view += [Table(columns, list(_usage_rows(observed, vitals.usage, wide=wide))), ""]
-    titles = ("NODE", "UPTIME", "LEADER CHANGES", "SYNC P99", "COMMIT P99")
-    rows = [_member_row(vitals, node) for node in sorted(observed.membership.nodes)]
-    if vitals.metrics:
-        view += [Table([Column(title, right=True) for title in titles], rows), ""]
-    elif observed.statuses:
-        why = printable(vitals.metrics_error) or "the client URLs serve no /metrics"
-        view += [f"Disks and elections were not checked: {why}.", ""]
-    if vitals.certificates:
-        view += [Table([Column("CERTIFICATE"), Column("EXPIRES")], _certificate_rows(vitals.certificates)), ""]
+    for section in sections:
+        if section is not None:
+            view += [section, ""]
     return view
+
+
+def _usage_section(observed: Observation, vitals: Vitals, *, wide: bool) -> Table | str | None:
+    if vitals.usage_error:
+        return f"The size of each prefix is unknown: {printable(vitals.usage_error)}" if observed.statuses else None
+    if not vitals.usage:
+        return None
+    columns = [Column("PREFIX"), Column("KEYS", right=True), Column("SIZE", right=True)]
+    return Table(columns, list(_usage_rows(observed, vitals.usage, wide=wide)))
+
+
+def _members_section(observed: Observation, vitals: Vitals) -> Table | str | None:
+    if vitals.metrics:
+        titles = ("NODE", "UPTIME", "LEADER CHANGES", "SYNC P99", "COMMIT P99")
+        rows = [_member_row(vitals, node) for node in sorted(observed.membership.nodes)]
+        return Table([Column(title, right=True) for title in titles], rows)
+    if not observed.statuses:
+        return None
+    why = printable(vitals.metrics_error) or "the client URLs serve no /metrics"
+    return f"Disks and elections were not checked: {why}."
+
+
+def _certificates_section(vitals: Vitals) -> Table | None:
+    if not vitals.certificates:
+        return None
+    return Table([Column("CERTIFICATE"), Column("EXPIRES")], _certificate_rows(vitals.certificates))
 
 
 def _usage_rows(observed: Observation, usage: Sequence[PrefixUsage], *, wide: bool) -> Iterator[list[str]]:
@@ -63,23 +83,33 @@ def _usage_row(name: str, prefixes: Sequence[PrefixUsage]) -> list[str]:
 
 
 def _member_row(vitals: Vitals, node: int) -> list[str]:
-    one = vitals.metrics.get(node)
-    if one is None:
+    metrics = vitals.metrics.get(node)
+    if metrics is None:
         return [str(node), "-", "-", "-", "-"]
-    times = [human_ms(None if time_s is None else 1000 * time_s) for time_s in (one.wal_fsync_p99_s, one.commit_p99_s)]
-    changes = "-" if one.leader_changes is None else str(one.leader_changes)
-    return [str(node), "-" if one.uptime_s is None else human_seconds(one.uptime_s), changes, *times]
+    uptime = "-" if metrics.uptime_s is None else human_seconds(metrics.uptime_s)
+    leader_changes = "-" if metrics.leader_changes is None else str(metrics.leader_changes)
+    return [str(node), uptime, leader_changes, _latency(metrics.wal_fsync_p99_s), _latency(metrics.commit_p99_s)]
+
+
+def _latency(seconds: float | None) -> str:
+    return human_ms(None if seconds is None else 1000 * seconds)
 
 
 def _certificate_rows(certificates: Sequence[CertificateInUse]) -> list[list[str]]:
     """Return the rows for the certificates. Certificates with the same use and the same expiry day share a row."""
-    groups: dict[tuple[str, str], list[CertificateInUse]] = {}
-    for one in certificates:
-        groups.setdefault((one.use, one.not_after[:10] or "unknown: no handshake"), []).append(one)
-    return [[f"{'CA' if use == 'authority' else use} {_whose(some)}", day] for (use, day), some in groups.items()]
+    by_use_and_day: dict[tuple[str, str], list[CertificateInUse]] = {}
+    for certificate in certificates:
+        day = certificate.not_after[: len("YYYY-MM-DD")] or "unknown: no handshake"
+        by_use_and_day.setdefault((certificate.use, day), []).append(certificate)
+    rows = []
+    for (use, day), group in by_use_and_day.items():
+        label = "CA" if use == "authority" else use
+        rows.append([f"{label} {_whose(group)}", day])
+    return rows
 
 
 def _whose(certificates: Sequence[CertificateInUse]) -> str:
+    """Name the nodes that have these certificates, and then each place of a certificate that belongs to no node."""
     nodes = [one.node for one in certificates if one.node is not None]
     places = dict.fromkeys(printable(one.where) for one in certificates if one.node is None)
     of_nodes = [f"of {node_list(nodes)}"] if nodes else []

@@ -40,25 +40,34 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
 
 
 def _next_steps(choice: Choice, written: str) -> list[Part]:
-    reports = [choice.chosen, *(report for report in choice.survivors if report is not choice.chosen)]
-    served = next((report.served_class for report in reports if report.served_class), None)
-    command = EngineCommand("new-cluster", config="node.toml", plan=written, confirm=choice.cluster, state_machine=served)
-    starts = Advice(*(_site(choice, report).service("start") for report in reports))
-    has_services = bool(starts)  # only a service has a command that starts it
+    others = [report for report in choice.survivors if report is not choice.chosen]
+    reports = [choice.chosen, *others]
+    served_class = next((report.served_class for report in reports if report.served_class), None)
+    new_cluster = EngineCommand(
+        "new-cluster", config="node.toml", plan=written, confirm=choice.cluster, state_machine=served_class
+    )
+    start_commands = Advice(*(_site(choice, report).service("start") for report in reports))
+    has_services = bool(start_commands)  # only a service has a command that starts it
     install = Command("cluster apply", package=DIR) if has_services else None
+    follow_plan = Advice(*(_to_follow(choice, report, new_cluster, written) for report in reports))
     return [
         f"The plan is in {written}. Next:",
-        Labelled("  1. ", Advice(*(_to_follow(choice, report, command, written) for report in reports))),
-        Labelled("  2. ", Advice("start these nodes", starts)),
+        Labelled("  1. ", follow_plan),
+        Labelled("  2. ", Advice("start these nodes", start_commands)),
         Labelled("  3. ", Advice("start an empty node in place of each lost one", install)),
         Labelled("  4. ", Command("recover finish", written, add=_to_add(choice))),
     ]
 
 
 def _site(choice: Choice, report: Report) -> Site:
-    """Return the site of a survivor. Before 0.5.0, only the directory in a report shows that the node is a service."""
-    by_path = SHIPPED if report.path in {SERVICE_DATA, "/etc/raft/data"} else Deployment()
-    return Site(report.deployment or by_path, choice.configuration.nodes.get(report.node_id, Address()))
+    """Return how and where a survivor runs.
+
+    A report from before 0.5.0 names no deployment. Its data directory then shows whether the node is a service.
+    """
+    has_path_of_service = report.path in {SERVICE_DATA, "/etc/raft/data"}
+    guessed = SHIPPED if has_path_of_service else Deployment()
+    address = choice.configuration.nodes.get(report.node_id, Address())
+    return Site(report.deployment or guessed, address)
 
 
 def _to_follow(choice: Choice, report: Report, command: Command, plan: str) -> Advice:
@@ -70,15 +79,17 @@ def _to_follow(choice: Choice, report: Report, command: Command, plan: str) -> A
     site = _site(choice, report)
     node = f"node {report.node_id}"
     if site.pod:
-        return Advice(
-            f"{node}, with a copy of {plan} beside kubectl", site.fit(command.with_options(plan="-").reading(plan))
-        )
+        return Advice(f"{node}, with a copy of {plan} beside kubectl", site.fit(_with_plan_on_stdin(command, plan)))
     if not site.deployment.is_service:
         return Advice(f"on the machine of {node}", site.fit(command))
     if report.deployment is not None:
-        return Advice(node, site.fit(command.with_options(plan="-").reading(plan)))
+        return Advice(node, site.fit(_with_plan_on_stdin(command, plan)))
     copy = site.typed(["sudo", "install", "-o", SERVICE_USER, "/dev/stdin", "/run/raft-plan.json"]).reading(plan)
     return Advice(node, copy, "then", site.fit(command.with_options(plan="/run/raft-plan.json")))
+
+
+def _with_plan_on_stdin(command: Command, plan: str) -> Command:
+    return command.with_options(plan="-").reading(plan)
 
 
 def _to_add(choice: Choice) -> list[str]:
@@ -113,15 +124,17 @@ def _notes(choice: Choice, report: Report) -> Iterator[str]:
 
 
 def _kept(choice: Choice) -> list[Part]:
+    """Return the lines about what the chosen log keeps. Its end may lie beyond the last entry known as committed."""
     last = choice.chosen.last.index
-    sure = choice.committed.index
-    if last <= sure:
+    committed = choice.committed.index
+    if last <= committed:
         return [f"Kept      everything up to entry {last}"]
-    unsure = f"entry {last}" if last == sure + 1 else f"entries {sure + 1} to {last}"
-    read = EngineCommand("inspect", choice.chosen.path, entries=f"{sure + 1}..{last}")
+    first_unsure = committed + 1
+    unsure = f"entry {last}" if last == first_unsure else f"entries {first_unsure} to {last}"
+    inspect = EngineCommand("inspect", choice.chosen.path, entries=f"{first_unsure}..{last}")
     return [
         f"Kept      everything up to entry {last}; {unsure} may never have been acknowledged",
-        Labelled(" " * 10, Advice("to read them", _site(choice, choice.chosen).fit(read))),
+        Labelled(" " * 10, Advice("to read them", _site(choice, choice.chosen).fit(inspect))),
     ]
 
 
@@ -134,8 +147,10 @@ def _missing(choice: Choice) -> list[str]:
             f"Lost      the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
         ]
     gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]
-    unknown = "at any time (this node has no record of contact with its leader)"
-    since = f"after {choice.level_until}" if choice.level_until is not None else unknown
+    if choice.level_until is None:
+        since = "at any time (this node has no record of contact with its leader)"
+    else:
+        since = f"after {choice.level_until}"
     return [
         f"At risk   writes that only {node_list(gone)} stored {since}",
         f"          any write with a revision above {choice.chosen.last.index} is lost",

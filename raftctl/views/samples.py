@@ -13,7 +13,7 @@ import msgspec
 
 from raft_engine.common.wording import voter_sets
 from raftctl.checks.health import health_of
-from raftctl.cluster.models import index_of
+from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.cluster.wording import replication_state
 from raftctl.views.cluster import note_of
@@ -22,6 +22,7 @@ HISTORY: Final = 60
 """Length of a history in samples: a minute at the default interval."""
 _BLOCKS: Final = "▁▂▃▄▅▆▇█"
 _PLAIN: Final = "_.-~=+*#"
+"""The bars of a sparkline, from the lowest to the highest, with and without Unicode."""
 
 
 class NodeSample(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,9 +70,10 @@ class Sampler:
         before = self._last
         passed_s = at_s - self._last_at_s
         committed = _committed(observed)
-        rate = _rate(_committed(before) if before is not None else None, committed, passed_s)
+        rate = None if before is None else _rate(_committed(before), committed, passed_s)
         self.rates.append(max(0.0, rate or 0.0))
-        nodes = [self._of_node(observed, before, passed_s, report) for report in observed.nodes]
+        nodes = [_node_sample(observed, before, passed_s, report) for report in observed.nodes]
+        self._record_lags(nodes)
         leader = observed.leader
         quorum = observed.quorum
         self._last = observed
@@ -91,31 +93,49 @@ class Sampler:
             changes=list(changes(before, observed)) if before is not None else [],
         )
 
-    def _of_node(self, observed: Observation, before: Observation | None, passed_s: float, report: NodeReport) -> NodeSample:
-        status = report.status
-        node = report.node_id
-        target = observed.replication(node) if node is not None else None
-        lag = observed.lag(node) if node is not None and (target is None or target.is_measured) else None
-        if node is not None:
-            self.lags.setdefault(node, deque(maxlen=HISTORY)).append(float(lag or 0))
-        then = before.status(node) if before is not None and node is not None else None
-        applied = index_of(status.applied) if status is not None else None
-        return NodeSample(
-            node=node,
-            role=observed.role(node),
-            state=observed.state(report),
-            term=status.term if status is not None else None,
-            applied=applied,
-            applied_per_s=_rate(index_of(then.applied) if then is not None else None, applied, passed_s),
-            lag=lag,
-            last_ack_ms_ago=target.last_ack_ms_ago if target is not None else None,
-            note=_note(observed, report),
-        )
+    def _record_lags(self, nodes: Sequence[NodeSample]) -> None:
+        for sample in nodes:
+            if sample.node is not None:
+                history = self.lags.setdefault(sample.node, deque(maxlen=HISTORY))
+                history.append(float(sample.lag or 0))
+
+
+def _node_sample(observed: Observation, before: Observation | None, passed_s: float, report: NodeReport) -> NodeSample:
+    status = report.status
+    node = report.node_id
+    replication = None
+    lag = None
+    status_before = None
+    if node is not None:
+        replication = observed.replication(node)
+        if replication is None or replication.is_measured:
+            lag = observed.lag(node)
+        if before is not None:
+            status_before = before.status(node)
+    applied = _applied(status)
+    return NodeSample(
+        node=node,
+        role=observed.role(node),
+        state=observed.state(report),
+        term=status.term if status is not None else None,
+        applied=applied,
+        applied_per_s=_rate(_applied(status_before), applied, passed_s),
+        lag=lag,
+        last_ack_ms_ago=replication.last_ack_ms_ago if replication is not None else None,
+        note=_note(observed, report),
+    )
+
+
+def _applied(status: NodeStatus | None) -> int | None:
+    return index_of(status.applied) if status is not None else None
 
 
 def _note(observed: Observation, report: NodeReport) -> str:
     """Return the note of a node, without the URL of a failed request."""
-    return (report.error.cause if report.error else "") or note_of(observed, report)[0]
+    if report.error and report.error.cause:
+        return report.error.cause
+    text, _tone = note_of(observed, report)
+    return text
 
 
 def _committed(observed: Observation) -> int:
@@ -139,10 +159,14 @@ def changes(before: Observation, now: Observation) -> Iterator[str]:
             yield from _changes_of(report.node_id, before, now)
     if before.membership.configs != now.membership.configs or before.membership.learners != now.membership.learners:
         yield voter_sets(now.membership.configs)
-    known = {(status.node_id, alarm.code) for status in before.statuses for alarm in status.alarms}
+    yield from _new_alarms(before, now)
+
+
+def _new_alarms(before: Observation, now: Observation) -> Iterator[str]:
+    alarms_before = {(status.node_id, alarm.code) for status in before.statuses for alarm in status.alarms}
     for status in now.statuses:
         for alarm in status.alarms:
-            if (status.node_id, alarm.code) not in known:
+            if (status.node_id, alarm.code) not in alarms_before:
                 yield f"alarm of node {status.node_id}: {alarm.code}: {alarm.detail}"
 
 
@@ -152,16 +176,18 @@ def _leadership(observed: Observation) -> tuple[int, int] | None:
 
 
 def _changes_of(node: int, before: Observation, now: Observation) -> Iterator[str]:
-    earlier = _state(before, node)
-    state = _state(now, node)
+    old_state = _state(before, node)
+    new_state = _state(now, node)
+    is_about_leadership = "leader" in {old_state, new_state}  # `changes` has a line of its own for that
     if before.report(node) is None:
-        yield f"node {node} is new: {state}"
-    elif earlier != state and "leader" not in {earlier, state}:
-        yield f"node {node} is {state}, was {earlier}"
-    old = before.replication(node)
-    new = now.replication(node)
-    if old is not None and new is not None and old.state != new.state:
-        yield f"node {node} is {replication_state(new.state)}"
+        yield f"node {node} is new: {new_state}"
+    elif old_state != new_state and not is_about_leadership:
+        yield f"node {node} is {new_state}, was {old_state}"
+
+    old_replication = before.replication(node)
+    new_replication = now.replication(node)
+    if old_replication is not None and new_replication is not None and old_replication.state != new_replication.state:
+        yield f"node {node} is {replication_state(new_replication.state)}"
 
 
 def _state(observed: Observation, node: int) -> str:
@@ -177,4 +203,6 @@ def sparkline(values: Sequence[float], width: int, *, full: float, unicode: bool
     shown = list(values)[-width:] if width > 0 else []
     bars = _BLOCKS if unicode else _PLAIN
     highest = max([*shown, full])
-    return "".join(bars[min(len(bars) - 1, round(value / highest * (len(bars) - 1)))] for value in shown)
+    top_level = len(bars) - 1
+    levels = [round(value / highest * top_level) for value in shown]
+    return "".join(bars[min(top_level, level)] for level in levels)

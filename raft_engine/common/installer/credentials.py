@@ -17,11 +17,50 @@ import ssl
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
+from typing import Final, NamedTuple
 
 from raft_engine.common.installer.clients import ID, NEW_BELOW, REVOKED, clients_in, revoked_in, unknown_to, with_clients
 from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, text_of
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.service_layout import SERVICE_USER
+
+_FILE_CONTENT: Final = re.compile("\n|-----BEGIN|sha256:")
+"""Matches what only the content of a PEM file or a tokens file has, and no path."""
+_CLIENT_LINE: Final = (
+    r"(\w+)\s+(\S+)\s+"  # the role and the owner
+    r"(?:sha256:(\w{8})|cert:(\S+))"  # the start of a token's digest, or the name in a certificate
+)
+_CERTIFICATE: Final = re.compile(
+    r"-BEGINCERTIFICATE-+"
+    r"((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2,3}==?)?)"  # base64: groups of four, of which the last may be padded
+    r"-"  # the start of the END line
+)
+"""Matches a certificate in a PEM file from which all white space is removed."""
+
+
+class CredentialHistory(NamedTuple):
+    """The credentials that a machine has ever had or seen revoked, before and after an installation."""
+
+    before: list[str]
+    after: list[str]
+
+
+class _Update(NamedTuple):
+    """The planned change of one credential file.
+
+    Attributes:
+        path: Where the file is to be.
+        present: The text of the file that is in use, which may have another path.
+        text: The text that the file is to have.
+        old: The credentials in `present`.
+        new: The credentials in `text`.
+    """
+
+    path: Path
+    present: str
+    text: str
+    old: set[str]
+    new: set[str]
 
 
 def file_names(node: int) -> dict[str, str]:
@@ -36,23 +75,22 @@ def intended(request: Request, settings: Settings) -> dict[str, str]:
     """
     names = {setting: name for setting, name in file_names(request.node).items() if setting in settings}
     for setting in names:
-        if re.search("\n|-----BEGIN|sha256:", str(settings[setting])):  # a plan would print it as a path
+        if _FILE_CONTENT.search(str(settings[setting])):  # a plan would print it as a path
             raise InstallError(f"{setting} in node.toml has the content of a file; write the name of the file instead")
     return {setting: request.files.get(name, text_of(ETC / str(settings[setting]))) for setting, name in names.items()}
 
 
 def credentials_in(text: str, prefix: str = "") -> set[str]:
-    """Return a name for each certificate or client in a file. With `prefix`, only lines that begin with it count."""
-    clients = re.findall(rf"^[ \t]*{prefix}(\w+)\s+(\S+)\s+(?:sha256:(\w{{8}})|cert:(\S+))", text, re.MULTILINE)
-    return {
-        *(f"{role} credential {digest or host} of {owner}".lower() for role, owner, digest, host in clients),
-        *_certificates_in(text),
-    }
+    """Return a name for each certificate or client in a file. With `prefix`, only clients whose line begins with it count."""
+    clients = re.findall(rf"^[ \t]*{prefix}{_CLIENT_LINE}", text, re.MULTILINE)
+    client_names = {f"{role} credential {digest or host} of {owner}".lower() for role, owner, digest, host in clients}
+    return client_names | set(_certificates_in(text))
 
 
 def _certificates_in(text: str) -> dict[str, bytes]:
     """Return the certificates of a file by their names, in the file's order."""
-    bodies = re.findall(r"-BEGINCERTIFICATE-+((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2,3}==?)?)-", "".join(text.split()))
+    without_space = "".join(text.split())
+    bodies = _CERTIFICATE.findall(without_space)
     encoded = [base64.b64decode(body + "=") for body in bodies]
     return {f"certificate sha256:{hashlib.sha256(der).hexdigest()[:16]}": der for der in encoded}
 
@@ -62,65 +100,73 @@ def _revocations_in(text: str) -> set[str]:
     return credentials_in(text, REVOKED) | revoked_in(text)
 
 
-def put_credentials(
-    request: Request, in_use: Settings, remembered: Collection[str], changes: Changes
-) -> tuple[list[str], list[str]]:
+def put_credentials(request: Request, in_use: Settings, remembered: Collection[str], changes: Changes) -> CredentialHistory:
     """Add the changes of the credential files, and report each credential that would return after its removal.
 
     Args:
         in_use: The machine's present settings.
         remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
-
-    Returns:
-        Two lists of the credentials that the machine has ever had or seen revoked: the one before these
-        changes, and the one after them.
     """
     report = changes.report
     ever_had = set(remembered)
     gained = set[str]()
     for setting, sent in intended(request, report.settings).items():
-        path = ETC / str(report.settings[setting])
-        present = text_of(ETC / str(in_use.get(setting, path)))
-        text = _tokens_file(sent, present) if setting == "security.tokens" else sent
-        old = credentials_in(present)
-        new = credentials_in(text)
+        update = _update_of(setting, sent, report.settings, in_use)
+        path = update.path
         if setting == "tls.ca":
-            _check_shares_authority(path, old, new)
-        if text_of(path) != text and not _may_replace(path):
+            _check_shares_authority(update)
+        if text_of(path) != update.text and not _may_replace(path):
             report.problems.append(f"{setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself")
             continue
-        ever_had |= old | _revocations_in(present)
-        gained |= _revocations_in(text) | new
-        # If the present file is empty or lost, the credentials that it lacks were not removed on purpose.
-        returning = (new - old) & ever_had if old else set()
+
+        ever_had |= update.old | _revocations_in(update.present)
+        gained |= _revocations_in(update.text) | update.new
+
+        returning = _removed_earlier(update, ever_had)
         if setting == "security.tokens":
-            revocations = _revocations_in_force(ever_had, present)
+            revocations = _revocations_in_force(ever_had, update.present)
             report.revocations = sorted(revocations)
-            report.clients = [*map(str, clients_in(text))]
-            returning |= _revoked_clients(text, present, revocations)
-        if setting == "tls.ca":
-            returning |= _outdated_authority_list(present, old, new)
+            report.clients = [str(client) for client in clients_in(update.text)]
+            returning |= _revoked_clients(update, revocations)
+        elif setting == "tls.ca":
+            returning |= _outdated_authority_list(update)
         report.revoked += sorted(returning)
-        if changes.put(path, text, _difference(old, new)):
+
+        if changes.put(path, update.text, _difference(update.old, update.new)):
             report.changes_credentials = True
-    return sorted(ever_had), sorted(ever_had | gained)
+    return CredentialHistory(before=sorted(ever_had), after=sorted(ever_had | gained))
 
 
-def _check_shares_authority(path: Path, old: set[str], new: set[str]) -> None:
+def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings) -> _Update:
+    """Compare the text that was `sent` for a setting with the file that the machine uses for it."""
+    path = ETC / str(settings[setting])
+    present = text_of(ETC / str(in_use.get(setting, path)))
+    text = _tokens_file(sent, present) if setting == "security.tokens" else sent
+    return _Update(path, present, text, old=credentials_in(present), new=credentials_in(text))
+
+
+def _removed_earlier(update: _Update, ever_had: set[str]) -> set[str]:
+    """Return the credentials that an update adds, although the machine once had them and has removed them."""
+    if not update.old:  # the present file is empty or lost, so what it lacks was not removed on purpose
+        return set()
+    return (update.new - update.old) & ever_had
+
+
+def _check_shares_authority(update: _Update) -> None:
     """Refuse a new list of CAs that has no CA in common with the machine's list, if the machine has one."""
-    if old and old.isdisjoint(new):
+    if update.old and update.old.isdisjoint(update.new):
         raise InstallError(
-            f"{path} has another CA, so these files are outdated, or are for another cluster of the same name; "
+            f"{update.path} has another CA, so these files are outdated, or are for another cluster of the same name; "
             "if the machine has only missed a change of the CA, delete that file"
         )
 
 
-def _outdated_authority_list(present: str, old: set[str], new: set[str]) -> set[str]:
-    """Return a name for the new list of CAs if it drops the youngest CA of the file `present`, or else an empty set."""
-    if old <= new:
+def _outdated_authority_list(update: _Update) -> set[str]:
+    """Return a name for the new list of CAs if it drops the machine's youngest CA, or else an empty set."""
+    if update.old <= update.new:
         return set()
-    latest = _latest_authority(present)
-    return set() if latest in new else {f"list of CAs without the newer {latest}"}
+    latest = _latest_authority(update.present)
+    return set() if latest in update.new else {f"list of CAs without the newer {latest}"}
 
 
 def _revocations_in_force(ever_had: set[str], present: str) -> set[str]:
@@ -160,16 +206,17 @@ def _may_replace(path: Path) -> bool:
     return path.exists() and SERVICE_USER in {path.owner(), path.group()}
 
 
-def _revoked_clients(text: str, present: str, revocations: set[str]) -> set[str]:
-    """Return the names of the clients that a new tokens file admits, although they were or may have been revoked.
-
-    A merge of two copies can leave both a client's line and its revocation in the file.
-    """
-    ids = revocations | (revoked_in(text) - revoked_in(present))
-    names = credentials_in("\n".join(str(one) for one in clients_in(text) if one.id in ids))
-    if old := credentials_in(present):
-        from_before_0_5 = credentials_in(text.partition(NEW_BELOW)[0])
-        names |= from_before_0_5 - old
+def _revoked_clients(update: _Update, revocations: set[str]) -> set[str]:
+    """Return the names of the clients that a new tokens file admits, although they were or may have been revoked."""
+    # A merge of two copies can leave both a client's line and its revocation in the file.
+    newly_revoked = revoked_in(update.text) - revoked_in(update.present)
+    revoked_ids = revocations | newly_revoked
+    revoked_lines = [str(client) for client in clients_in(update.text) if client.id in revoked_ids]
+    names = credentials_in("\n".join(revoked_lines))
+    if update.old:
+        # Versions before 0.5 revoked a token by deleting its line. So such a line that the machine lacks is suspect.
+        lines_from_before_0_5, _, _ = update.text.partition(NEW_BELOW)
+        names |= credentials_in(lines_from_before_0_5) - update.old
     return names
 
 

@@ -44,7 +44,13 @@ def identity_in(directory: Path) -> dict[str, Any]:
 
 
 def _has_data(request: Request, directory: Path) -> bool:
-    """Return whether the node in a directory has been part of a cluster. With a damaged identity, it may have been."""
+    """Return whether the node in a directory has been part of a cluster.
+
+    The identity tells that. If it is missing or damaged, any file of a log counts as data.
+
+    Raises:
+        InstallError: The directory belongs to another node.
+    """
     identity = identity_in(directory)
     with suppress(KeyError):
         check_node(request, identity["cluster"], identity["node_id"], directory)
@@ -93,8 +99,11 @@ def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> N
     """Refuse another data directory, unless it has the node's latest data or the node has none."""
     if _is_same(old, new):
         return
-    _check_own(request, new)
-    if _has_data(request, old) and (is_running or not is_copy(new, of=old)):
+    _check_only_for_node(request, new)
+    if not _has_data(request, old):
+        return
+    has_latest_data = not is_running and is_copy(new, of=old)  # a running node outdates every copy
+    if not has_latest_data:
         copy = shlex.join(["sudo", "cp", "-aT", str(old), str(new)])
         clear = f"move the files in {new} away, " if (new / "lock").exists() else ""
         raise InstallError(
@@ -104,7 +113,7 @@ def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> N
         )
 
 
-def _check_own(request: Request, target: Path) -> None:
+def _check_only_for_node(request: Request, target: Path) -> None:
     """Refuse a directory that holds other files than a node's, because the service will become the owner of all of them."""
     if _has_data(request, target) or (target / "lock").exists():
         return
@@ -137,6 +146,7 @@ def put_access(target: Path, changes: Changes) -> None:
         partial(run, "chown", "-R", f"{SERVICE_USER}:", target),
     )
     if not target.is_relative_to(_STATE.resolve()):
+        # systemd reads a path in double quotes with backslash escapes, as JSON writes it, and expands a single `%`.
         quoted = json.dumps(str(target), ensure_ascii=False).replace("%", "%%")
         changes.put(_DROP_IN, f"[Service]\nReadWritePaths={quoted}\n")
     elif _DROP_IN.exists():
@@ -154,18 +164,28 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
         changes.add(f"link {path} to {target}", partial(link, path, target))
     source = _foreground_data(request)
     changes.report.has_data = _has_data(request, target)
-    must_move = not changes.report.has_data and _must_move(request, source, target, is_new=is_new)
-    if not is_new:
-        return
+    if is_new:
+        _put_first_data(request, source, target, changes, cleanup)
+    elif not changes.report.has_data and (elsewhere := _data_elsewhere(request, source)) is not None:
+        raise _cannot_move(elsewhere, target)
+
+
+def _put_first_data(request: Request, source: Path, target: Path, changes: Changes, cleanup: ExitStack) -> None:
+    """Add the changes that prepare the directory `target` of a new service, with the data in `source` if there is any."""
+    must_move = not changes.report.has_data and _must_move(request, source, target)
     moved_bytes = sum(file.lstat().st_size for file in source.rglob("*")) if must_move else 0
     require_space(target, _SPACE_BYTES + moved_bytes)
+
+    sentence = f"move the data from {source} to {target}"
     if must_move:
         _lock(source, cleanup)
-    if must_move or (target / _INCOMING).exists():  # the latter is left by a move that was killed
         changes.report.has_data = True
-        changes.add(f"move the data from {source} to {target}", partial(_move, source if must_move else None, target))
+        changes.add(sentence, partial(_move, source, target))
+    elif (target / _INCOMING).exists():  # a move was killed, and only its second step is left
+        changes.report.has_data = True
+        changes.add(sentence, partial(_move, None, target))
     else:
-        _check_own(request, target)
+        _check_only_for_node(request, target)
     put_access(target, changes)
 
 
@@ -176,27 +196,37 @@ def _folder_name(request: Request) -> str:
 
 def _foreground_data(request: Request) -> Path:
     """Return where the node's data is if the caller has run the node in the foreground."""
-    home = ROOT / os.path.expanduser(f"~{os.environ.get('SUDO_USER', '')}").lstrip("/")  # noqa: PTH111 (never raises)
+    caller = os.environ.get("SUDO_USER", "")  # without sudo, a bare `~` is the home of the present user
+    home = ROOT / os.path.expanduser(f"~{caller}").lstrip("/")  # noqa: PTH111 (never raises)
     return Path(request.directory or home / _folder_name(request), "data").resolve()
 
 
-def _must_move(request: Request, source: Path, target: Path, *, is_new: bool) -> bool:
-    """Return whether `target`, which has no data, gets the data in the caller's directory `source`.
+def _must_move(request: Request, source: Path, target: Path) -> bool:
+    """Return whether the directory `target` of a new service, which has no data, gets the data in `source`.
 
-    Only the caller's own data is moved, and only into the empty directory of a new service.
+    Only the data in the caller's own directory, `source`, is moved, and only into an empty directory.
 
     Raises:
         InstallError: The node has data in `source` or in some user's home, and that data may not be moved.
     """
-    places = (source, *ROOT.glob(f"home/*/{_folder_name(request)}/data"))
-    found = next((place for place in places if _has_data(request, place)), None)
-    if found is None:
+    elsewhere = _data_elsewhere(request, source)
+    if elsewhere is None:
         return False
-    if found == source and is_new and _names_in(target) <= {_INCOMING}:
+    if elsewhere == source and _names_in(target) <= {_INCOMING}:
         return True
-    raise InstallError(
-        f"the node's data is in {found}; to use it, disable and stop the service, empty {target}, "
-        f"and install as the owner of {found.parent}; to give it up, rename it"
+    raise _cannot_move(elsewhere, target)
+
+
+def _data_elsewhere(request: Request, source: Path) -> Path | None:
+    """Return a directory in which the node has run in the foreground: `source`, or else one in some user's home."""
+    candidates = (source, *ROOT.glob(f"home/*/{_folder_name(request)}/data"))
+    return next((directory for directory in candidates if _has_data(request, directory)), None)
+
+
+def _cannot_move(elsewhere: Path, target: Path) -> InstallError:
+    return InstallError(
+        f"the node's data is in {elsewhere}; to use it, disable and stop the service, empty {target}, "
+        f"and install as the owner of {elsewhere.parent}; to give it up, rename it"
     )
 
 
