@@ -7,7 +7,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
@@ -60,6 +60,13 @@ _GENERAL_HINTS: Final = (Advice(), Advice(IS_IT_THERE), Advice(ENDPOINT_HINT))
 """The hints of errors that say nothing about why a node is silent."""
 
 
+class _Fixes(NamedTuple):
+    """The advice for a silent node: the fix for the likeliest cause, and the fixes for the other causes."""
+
+    likely: Advice
+    others: Advice
+
+
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is None or node.is_misplaced or is_retired(facts.now, node):
@@ -77,29 +84,32 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id, likely_steps=len(likely.steps))
 
 
-def _to_reach(facts: DoctorInput, node: NodeReport) -> tuple[Advice, Advice]:
-    """Return the likely fix for a silent node, and the fixes of the other causes."""
+def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
     if not facts.now.is_etcd and (pod := pods.pod_at(node.management)):
         return _to_reach_pod(facts, node, pod)
     if facts.now.answers_only_leader(node.node_id or 0):
         firewall = f"check the firewall between this machine and {node.management}"
-        return Advice(f"the node is running and the leader reaches it, so {firewall}"), _if_moved(facts, node)
+        likely = Advice(f"the node is running and the leader reaches it, so {firewall}")
+        return _Fixes(likely, others=_if_moved(facts, node))
     if facts.is_local:
-        return Advice("to start it", Command("dev start", node.node_id or NODE), "if it hangs, stop it first"), Advice()
+        likely = Advice("to start it", Command("dev start", node.node_id or NODE), "if it hangs, stop it first")
+        return _Fixes(likely, others=Advice())
     restart = site_among(facts.now.statuses, node.node_id).service("restart")
+    likely = Advice("start its process, or restart it if it hangs", restart)
     others = Advice(f"if it is running, check the firewall for {node.management}")
     if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
         others = Advice(others, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL))
-    return Advice("start its process, or restart it if it hangs", restart), Advice(others, _if_moved(facts, node))
+    return _Fixes(likely, others=Advice(others, _if_moved(facts, node)))
 
 
-def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> tuple[Advice, Advice]:
+def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> _Fixes:
     if facts.now.answers_only_leader(node.node_id or 0):
-        return Advice("the node is running and the leader reaches it, so check the network policies", pods.IF_NEW), Advice()
+        likely = Advice("the node is running and the leader reaches it, so check the network policies", pods.IF_NEW)
+        return _Fixes(likely, others=Advice())
     others = Advice("if it has exited, read why", pod.kubectl("logs", pod.name, "--previous"), pods.IF_NEW)
     if facts.now.quorum.reached:
         others = Advice(others, f"if its volume is lost, follow {pods.REBUILD}")
-    return pod.to_start, others
+    return _Fixes(likely=pod.to_start, others=others)
 
 
 def _to_check_link(facts: DoctorInput, sources: list[int], address: str) -> str:
@@ -112,26 +122,20 @@ def _if_moved(facts: DoctorInput, node: NodeReport) -> Advice:
 
     The command has `-c`, because `-e` alone would drop the context's certificates and token.
     """
-    others = dict.fromkeys(other.management for other in facts.now.nodes if other.status is not None)
+    answering_urls = dict.fromkeys(report.management for report in facts.now.nodes if report.status is not None)
+    if not answering_urls:
+        return Advice()
     scheme = "https" if node.management.startswith("https:") else "http"
     port = re.search(r":\d+$", node.management)  # a URL without a port means 80 or 443
-    new = Placeholder(f"{scheme}://ITS-ADDRESS{port[0] if port else ''}")
-    ask_there = Command("doctor").on_cluster({"c": facts.context, "e": [new, *others]})
-    return Advice("if it has moved", ask_there) if others else Advice()
+    new_url = Placeholder(f"{scheme}://ITS-ADDRESS{port[0] if port else ''}")
+    return Advice("if it has moved", Command("doctor").on_cluster({"c": facts.context, "e": [new_url, *answering_urls]}))
 
 
 def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.fatal is not None:
             evidence = f"its engine failed: {status.failure}"
-            site = site_of(status)
-            check = site.fit(EngineCommand("inspect", config="node.toml"))
-            remedy = status.remedy or "fix the cause, then restart its process unless it returns by itself"
-            restart = Advice(site.to_restart).under("to restart it")
-            fix = Advice(remedy, restart, "to check its files", check)
-            if status.directory_gone:
-                fix = for_missing_directory(facts.now, status.node_id)
-            yield Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
+            yield Diagnosis(Severity.BAD, evidence, _for_failed_engine(facts, status), node=status.node_id)
         elif status.stopped and not status.cannot_start:  # the rule `alarms` has the fix that works
             start = Command("member start", status.node_id)
             # A start ends a drain, so `doctor --fix` does not start a drained node.
@@ -139,14 +143,27 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.BAD, "its engine is stopped", fix, node=status.node_id)
 
 
+def _for_failed_engine(facts: DoctorInput, status: NodeStatus) -> Hint:
+    if status.directory_gone:
+        return for_missing_directory(facts.now, status.node_id)
+    site = site_of(status)
+    check = site.fit(EngineCommand("inspect", config="node.toml"))
+    remedy = status.remedy or "fix the cause, then restart its process unless it returns by itself"
+    restart = Advice(site.to_restart).under("to restart it")
+    return Advice(remedy, restart, "to check its files", check)
+
+
 def _incarnation(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report a data directory whose incarnation is not the one that the membership names."""
     for status in facts.now.statuses:
         if facts.now.is_new_incarnation(status):
             yield _unexpected_incarnation(facts, status)
-        elif not status.is_started and (facts.now.membership.configs or not facts.now.has_other_cluster):
-            fix: Hint = to_join(facts.now, status) if facts.now.membership.configs else to_begin(facts)
-            yield Diagnosis(Severity.WARN, f"is {status.bootstrap_state}", fix, node=status.node_id)
+        elif not status.is_started:
+            evidence = f"is {status.bootstrap_state}"
+            if facts.now.membership.configs:
+                yield Diagnosis(Severity.WARN, evidence, to_join(facts.now, status), node=status.node_id)
+            elif not facts.now.has_other_cluster:  # otherwise `one-cluster` says what to do
+                yield Diagnosis(Severity.WARN, evidence, to_begin(facts), node=status.node_id)
 
 
 def _unexpected_incarnation(facts: DoctorInput, status: NodeStatus) -> Diagnosis:
@@ -172,36 +189,44 @@ def _unexpected_incarnation(facts: DoctorInput, status: NodeStatus) -> Diagnosis
 
 
 def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report nodes that answer raftctl but not the leader. Both polls must show the problem, because the
-    leader needs a moment to reach a node that has just started.
-
-    Also report nodes that advertise another address than the membership lists:
-
-    - Without a leader, a different raft address is the only sign of a broken link.
-    - A leader with a different raft address still replicates, but its followers cannot reach it for their reads.
-    - An outdated management URL does not stop replication, but clients are redirected to that URL.
-    """
+    """Report running nodes that the leader cannot reach, or that advertise another address than the membership lists."""
     observed = facts.now
-    leader = observed.leader
     for node, listed_address in sorted(observed.membership.nodes.items()):
         status = observed.status(node)
         if status is None or not observed.runs(node):
             continue
-        is_cut_off = facts.has_two_polls and all(
-            poll.absence(node) is Absence.UNREACHED for poll in (facts.before, observed)
-        )
-        moved = observed.moved_from(node) is not None
-        if leader is not None and is_cut_off:
-            yield _cut_off(facts, leader, status, listed_address)
-        elif moved and (leader is None or leader.node_id == node):
-            evidence = f"its peers use the address {listed_address.raft}, but it advertises {status.advertised.raft}"
-            severity = Severity.WARN if leader is None else Severity.INFO
-            yield Diagnosis(severity, evidence, _move_back(facts, listed_address, status), node=node)
-        elif not moved and (stale := observed.stale_url(node)) is not None:
-            evidence = f"the membership lists it at {stale}, but it advertises {status.advertised.management}"
+        if observed.leader is not None and _is_cut_off(facts, node):
+            yield _cut_off(facts, observed.leader, status, listed_address)
+        elif observed.moved_from(node) is not None:
+            yield from _other_raft_address(facts, status, listed_address)
+        elif (stale_url := observed.stale_url(node)) is not None:
+            # An outdated management URL does not stop replication, but clients are redirected to that URL.
+            evidence = f"the membership lists it at {stale_url}, but it advertises {status.advertised.management}"
             fix = Command("member set-address", f"{node}={listed_address.raft},{status.advertised.management}")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
     yield from peer_links(facts)
+
+
+def _is_cut_off(facts: DoctorInput, node: int) -> bool:
+    """Return whether both polls show a node as unreached. The leader needs a moment to reach a node that has just started."""
+    if not facts.has_two_polls:
+        return False
+    return all(poll.absence(node) is Absence.UNREACHED for poll in (facts.before, facts.now))
+
+
+def _other_raft_address(facts: DoctorInput, status: NodeStatus, listed_address: Address) -> Iterator[Diagnosis]:
+    """Report a node that advertises another raft address than the membership lists.
+
+    A follower of a known leader is not reported here. If the leader cannot reach it, `_cut_off` reports that.
+    """
+    if facts.now.leader is None:
+        severity = Severity.WARN  # without a leader, the address is the only sign of a broken link
+    elif facts.now.leads(status.node_id):
+        severity = Severity.INFO  # the leader still replicates, but its followers cannot reach it for their reads
+    else:
+        return
+    evidence = f"its peers use the address {listed_address.raft}, but it advertises {status.advertised.raft}"
+    yield Diagnosis(severity, evidence, _move_back(facts, listed_address, status), node=status.node_id)
 
 
 def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, listed_address: Address) -> Diagnosis:
@@ -217,13 +242,13 @@ def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, listed_
         failure = leader.tls.failures[node]
         evidence += f": {failure.detail}"
         fix = _after_failure(facts, node, failure)
-    # The node may have missed that the leader has moved.
-    of_leader = status.membership.nodes.get(leader.node_id)
+    known_to_node = status.membership.nodes.get(leader.node_id)  # the leader's address in the node's own membership
     if observed.moved_from(node) is not None:
         evidence += f"; the node advertises {status.advertised.raft}"
         fix = _move_back(facts, listed_address, status)
-    elif of_leader is not None and observed.listens_elsewhere(leader.node_id, of_leader.raft):
-        evidence += f"; the node accepts the leader only after reaching it at its old address, {of_leader.raft}"
+    elif known_to_node is not None and observed.listens_elsewhere(leader.node_id, known_to_node.raft):
+        # The node has missed that the leader has moved.
+        evidence += f"; the node accepts the leader only after reaching it at its old address, {known_to_node.raft}"
         if observed.moved_from(leader.node_id) is None:
             fix = to_tell(observed, node, leader)
     return Diagnosis(Severity.BAD, evidence, fix, node=node)
@@ -241,8 +266,10 @@ def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     """Return what to do if a node cannot be reached because of a certificate."""
     certificate = known_certificates(facts).get(node)
-    if certificate is not None and (why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()):
-        return renewing_of_node(facts, node, certificate)
+    if certificate is not None:
+        needs_renewal = why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()
+        if needs_renewal:
+            return renewing_of_node(facts, node, certificate)
     show = Command("cert show", facts.now.membership.nodes[node].raft)
     return why.advice or Advice("to see the certificate that it presents", show)
 
@@ -270,12 +297,25 @@ def _recovering(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
-    leader = facts.now.leader
-    stalled = [node for node, why in facts.now.absences.items() if why is Absence.STALLED]
-    for node in stalled:
+    yield from _stalls(facts.now)
+    yield from _replication_problems(facts)
+
+
+def _stalls(observed: Observation) -> Iterator[Diagnosis]:
+    leader = observed.leader
+    for node in _stalled_nodes(observed):
         if leader is not None and leader.node_id == node and leader.out_of_service:
             continue  # its alarm has the fix
-        yield Diagnosis(Severity.BAD, facts.now.stall(node), _for_stall(facts.now, node), node=node)
+        yield Diagnosis(Severity.BAD, observed.stall(node), _for_stall(observed, node), node=node)
+
+
+def _stalled_nodes(observed: Observation) -> list[int]:
+    return [node for node, why in observed.absences.items() if why is Absence.STALLED]
+
+
+def _replication_problems(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the nodes that the leader sees receiving a snapshot, having lost entries, or lagging."""
+    stalled = _stalled_nodes(facts.now)
     for node, target in facts.now.targets.items():
         if facts.now.is_misplaced(node):
             continue
@@ -283,10 +323,12 @@ def _lag(facts: DoctorInput) -> Iterator[Diagnosis]:
             done = f"{human_bytes(target.snapshot_sent_bytes)} of {human_bytes(target.snapshot_size_bytes)}"
             evidence = f"is receiving a snapshot, {done}"
             yield Diagnosis(Severity.INFO, evidence, Command("watch", node=node), node=node)
-        elif target.state == Flow.REVERTED and not _is_new_incarnation(facts, node):
+        elif _is_new_incarnation(facts, node):
+            continue  # the rule `life` reports the cause of its lost entries and of its lag
+        elif target.state == Flow.REVERTED:
             evidence = "lost entries that it had acknowledged"
             yield Diagnosis(Severity.BAD, evidence, for_older_copy(facts.now, node), node=node)
-        elif target.lag > LAG_MAX and node not in stalled and not _is_new_incarnation(facts, node):
+        elif target.lag > LAG_MAX and node not in stalled:
             silent_ms = target.last_ack_ms_ago
             heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
             fix = Advice("check its disk and its network", "it gets a snapshot if the leader no longer has the entries")
@@ -330,16 +372,16 @@ def _applying(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
-        since = index_of(status.last_log) - index_of(status.snapshot)
-        if since > ENTRIES_SINCE_SNAPSHOT_MAX and not status.building_snapshot:
-            evidence = f"has {since} entries since its last snapshot, and a restart would apply them all again"
+        since_snapshot = index_of(status.last_log) - index_of(status.snapshot)
+        if since_snapshot > ENTRIES_SINCE_SNAPSHOT_MAX and not status.building_snapshot:
+            evidence = f"has {since_snapshot} entries since its last snapshot, and a restart would apply them all again"
             fix = Command("trigger snapshot", node=status.node_id)
             yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
-        end = index_of(status.snapshot)
-        purged = index_of(status.purged)
-        if end - purged > LOG_ENTRIES_MAX:
-            evidence = f"keeps {end - purged} log entries that a snapshot covers"
-            fix = Command("purge-log", upto=end, node=status.node_id)
+        snapshot_end = index_of(status.snapshot)
+        purgeable = snapshot_end - index_of(status.purged)
+        if purgeable > LOG_ENTRIES_MAX:
+            evidence = f"keeps {purgeable} log entries that a snapshot covers"
+            fix = Command("purge-log", upto=snapshot_end, node=status.node_id)
             yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
 
 
@@ -365,12 +407,20 @@ def _whose_permission(facts: DoctorInput, node: int) -> Hint:
     revoke = Command("trigger allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)
-    # A node that is down may be about to use the permission. So `doctor --fix` revokes it only if no run is known,
-    # and the node is up or the permission would never expire.
+    if _is_permission_forgotten(facts, node):
+        revoke = revoke.automatic()
+    return Advice("unless a rejoin is in progress on another machine", revoke)
+
+
+def _is_permission_forgotten(facts: DoctorInput, node: int) -> bool:
+    """Return whether `doctor --fix` may revoke a node's permission to rejoin with less data."""
+    if facts.run is not None:
+        return False
+    if facts.now.is_up(node):
+        return True
+    # A node that is down may be about to use the permission. So the permission is left to expire, unless it never would.
     target = facts.now.replication(node)
-    never_expires = target is not None and target.revert_armed_ms_left is None
-    is_forgotten = facts.run is None and (facts.now.is_up(node) or never_expires)
-    return Advice("unless a rejoin is in progress on another machine", revoke.automatic() if is_forgotten else revoke)
+    return target is not None and target.revert_armed_ms_left is None
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -415,8 +465,8 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
         if not status.snapshot_is_point:
             needed += status.data_bytes or 0
         if status.free_bytes < needed:
-            user = "its log" if status.snapshot_is_point else "a snapshot"
-            evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {user} needs {human_bytes(needed)}"
+            consumer = "its log" if status.snapshot_is_point else "a snapshot"
+            evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {consumer} needs {human_bytes(needed)}"
             severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
             yield Diagnosis(severity, evidence, _free_space_hint(status), node=status.node_id)
 
@@ -479,19 +529,20 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     if status is None:
         return _with_automatic_rebuild(alarm.advice, node, alarm)
     can_be_admitted = has_quorum_without(facts.now, node)
-    if alarm.code in {"older_copy", "node_reverted"} and must_retire(facts.now, status) and can_be_admitted:
+    has_older_copy = alarm.code in {"older_copy", "node_reverted"} and must_retire(facts.now, status)
+    if has_older_copy and can_be_admitted:
         return for_older_copy(facts.now, node)
     site = site_of(status)
     if alarm.code == "cannot_start" and len(facts.now.nodes) == 1:  # no node is known to rebuild it from
         inspect = site.fit(EngineCommand("inspect", config="node.toml"))
         others = Advice("if the cluster has other members, ask one of them", Command("doctor", e=URL))
         return Advice("to save its data, stop its process and follow the steps of", inspect, others)
-    advice = alarm.advice
-    if site.pod:
-        if _has_damaged_vote(alarm) and can_be_admitted:
-            return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
-        advice = advice.with_commands(lambda command: site.fit(command) if isinstance(command, EngineCommand) else command)
-    return _with_automatic_rebuild(advice, node, alarm)
+    if not site.pod:
+        return _with_automatic_rebuild(alarm.advice, node, alarm)
+    if _has_damaged_vote(alarm) and can_be_admitted:
+        return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
+    in_pod = alarm.advice.with_commands(lambda command: site.fit(command) if isinstance(command, EngineCommand) else command)
+    return _with_automatic_rebuild(in_pod, node, alarm)
 
 
 def _with_automatic_rebuild(advice: Advice, node: int, alarm: Alarm) -> Advice:

@@ -2,6 +2,8 @@
 
 A difference in the tokens, `tls.refuse`, `tls.domain` or `tls.accept_expired` is a warning. Any other
 difference is only `info`. Host names are not compared, because one machine may have several.
+
+The *admin's tokens file* is the one in the certificate directory on this machine, and `facts.own_clients` are its clients.
 """
 
 from __future__ import annotations
@@ -31,45 +33,51 @@ their own.
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report nodes whose clients differ from those of other nodes, or from those in the admin's tokens file."""
     reporting = _reported_settings(facts)
-    everyone = {client for one in reporting.values() for client in one.clients}
+    all_clients = {client for reported in reporting.values() for client in reported.clients}
     outdated = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
 
-    for node, own in reporting.items():
-        if everyone and not own.clients:
+    if all_clients:
+        yield from _open_to_everyone(facts)
+
+    nodes_by_missing = _nodes_by_missing_clients(facts, all_clients, outdated)
+    for missing, nodes in nodes_by_missing.items():
+        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
+        yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, outdated or reporting))
+
+    if outdated:
+        revoked = sorted({client.name for client in all_clients - {*facts.own_clients}})
+        is_revoked_on_some_nodes = bool(revoked) and any(facts.has_tokens_file.values())
+        # A finding about missing clients already advises copying the file, so a second one needs a reason of its own.
+        if not nodes_by_missing or is_revoked_on_some_nodes:
+            yield _outdated_tokens(facts, outdated, revoked)
+    yield from _by_name(facts)
+
+
+def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the nodes without tokens, in a cluster whose other nodes have some."""
+    for node, reported in _reported_settings(facts).items():
+        if not reported.clients:
             evidence = "accepts every client without a token, but other nodes require one"
             fix = Advice(_to_copy_tokens(facts, [node]), "set security.tokens in its node.toml")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
-    lacking = _nodes_by_missing_clients(facts, everyone, outdated)
-    for missing, nodes in lacking.items():
-        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
-        yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, outdated or reporting))
-
-    revoked = sorted({one.name for one in everyone - {*facts.own_clients}})
-    # Nodes that differ from the admin's file get a finding of their own if they still accept a revoked client, or if
-    # no finding above has told the operator to copy the file.
-    is_partly_revoked = bool(revoked) and any(facts.has_tokens_file.values())
-    if outdated and (is_partly_revoked or not lacking):
-        yield _outdated_tokens(facts, outdated, revoked)
-    yield from _by_name(facts)
-
 
 def _nodes_by_missing_clients(
-    facts: DoctorInput, everyone: set[Client], outdated: Sequence[int]
+    facts: DoctorInput, all_clients: set[Client], outdated: Sequence[int]
 ) -> dict[tuple[str, ...], list[int]]:
     """Group the nodes that require tokens by the clients that they lack. Each client is given as `NAME (ROLE)`.
 
     Args:
-        everyone: The clients that any node accepts.
+        all_clients: The clients that any node accepts.
         outdated: The nodes whose tokens differ from the admin's tokens file.
     """
     lacking: dict[tuple[str, ...], list[int]] = {}
-    for node, own in _reported_settings(facts).items():
-        if not own.clients:
+    for node, reported in _reported_settings(facts).items():
+        if not reported.clients:
             continue
         if outdated and facts.has_tokens_file.get(node):
             continue  # the node has the admin's tokens file, so any client that the node lacks was revoked
-        missing = tuple(sorted(f"{one.name} ({one.role})" for one in everyone - {*own.clients}))
+        missing = tuple(sorted(f"{client.name} ({client.role})" for client in all_clients - {*reported.clients}))
         if missing:
             lacking.setdefault(missing, []).append(node)
     return lacking
@@ -93,18 +101,22 @@ def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
     Versions before 0.4.0 wrote such lines. With such a line, a new certificate of the owner undoes a
     revocation.
     """
-    for one in admitted_by_name(facts.now, facts.settings.values()):
-        name = str(one.certificate).partition(".")[0].removeprefix("client-")
-        was_revoked = owner_name(one.name) in map(owner_name, facts.revoked_names)
-        evidence = f"every certificate named {one.certificate} has the role {one.role}, even a revoked one"
+    for client in admitted_by_name(facts.now, facts.settings.values()):
+        was_revoked = owner_name(client.name) in map(owner_name, facts.revoked_names)
+        evidence = f"every certificate named {client.certificate} has the role {client.role}, even a revoked one"
         if was_revoked:
-            evidence += f"; the audit log shows that {one.name} was revoked before"
-        renew = in_folder(Command("cert client", name, renew=True, role=one.role), facts.certificate_folder)
-        fix = Advice(renew, f"give {name} the new certificate and key", _to_copy_tokens(facts, ()))
-        if facts.own_clients and one not in facts.own_clients:
-            # The admin's tokens file does not have this line, so it is enough to copy that file.
-            fix = _to_copy_tokens(facts, _reported_settings(facts))
-        yield Diagnosis(Severity.WARN if was_revoked else Severity.INFO, evidence, fix)
+            evidence += f"; the audit log shows that {client.name} was revoked before"
+        yield Diagnosis(Severity.WARN if was_revoked else Severity.INFO, evidence, _to_replace_line(facts, client))
+
+
+def _to_replace_line(facts: DoctorInput, client: Client) -> Advice:
+    """Return how to get rid of a line that admits certificates by their owner's name."""
+    if facts.own_clients and client not in facts.own_clients:
+        # The admin's tokens file does not have this line, so it is enough to copy that file.
+        return _to_copy_tokens(facts, _reported_settings(facts))
+    owner = str(client.certificate).partition(".")[0].removeprefix("client-")  # the name is `client-OWNER.DOMAIN`
+    renew = in_folder(Command("cert client", owner, renew=True, role=client.role), facts.certificate_folder)
+    return Advice(renew, f"give {owner} the new certificate and key", _to_copy_tokens(facts, ()))
 
 
 def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | None]) -> list[Client]:
@@ -137,14 +149,20 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield Diagnosis(Severity.INFO, evidence, "upgrade the nodes to version 0.3.0 or later")
     shared = {name for one in reporting.values() for name in one.settings if name.startswith(_SHARED)}
     for name in sorted(shared):
-        values: dict[str, list[int]] = {}
-        for node, one in reporting.items():
-            if name in one.settings:
-                values.setdefault(json.dumps(one.settings[name]), []).append(node)
-        if len(values) > 1:
-            each = "; ".join(f"{value} on {node_list(nodes)}" for value, nodes in values.items())
+        nodes_by_value = _nodes_by_value(reporting, name)
+        if len(nodes_by_value) > 1:
+            each = "; ".join(f"{value} on {node_list(nodes)}" for value, nodes in nodes_by_value.items())
             severity = Severity.WARN if name in _OF_ACCESS else Severity.INFO
             yield Diagnosis(severity, f"{name} differs: {each}", _to_align(facts, name))
+
+
+def _nodes_by_value(reporting: Mapping[int, NodeSettings], setting: str) -> dict[str, list[int]]:
+    """Group the nodes that have a setting by its value, which is given as JSON."""
+    nodes_by_value: dict[str, list[int]] = {}
+    for node, reported in reporting.items():
+        if setting in reported.settings:
+            nodes_by_value.setdefault(json.dumps(reported.settings[setting]), []).append(node)
+    return nodes_by_value
 
 
 def _to_align(facts: DoctorInput, setting: str) -> Advice:
@@ -167,10 +185,13 @@ def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
 
 
 def are_services(facts: DoctorInput) -> bool:
-    """Return whether the shipped unit runs the nodes. Before 0.5.0, only the path of a node's tokens shows that."""
+    """Return whether the shipped unit runs the nodes."""
     deployments = {status.deployment for status in facts.now.statuses}
-    paths = [one.settings.get("security.tokens") for one in _reported_settings(facts).values()]
-    return SHIPPED in deployments or (None in deployments and "/etc/raft/tokens" in paths)
+    if SHIPPED in deployments:
+        return True
+    # Before 0.5.0, a node reports no deployment, and only the path of its tokens shows the shipped unit.
+    token_paths = [reported.settings.get("security.tokens") for reported in _reported_settings(facts).values()]
+    return None in deployments and "/etc/raft/tokens" in token_paths
 
 
 def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[int] = ()) -> Advice:

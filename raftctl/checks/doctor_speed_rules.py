@@ -43,12 +43,13 @@ def _slow_disk(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Advice:
     """Return what helps until a leader has a faster disk: a faster leader, or else timeouts that suit the disks."""
-    voters_ms = {node: sync_ms for node, sync_ms in syncs_ms.items() if node in facts.now.membership.voters}
-    fast = [node for node in _voters_keeping_up(facts.now) if voters_ms.get(node, math.inf) < SYNC_MS_SLOW]
-    if successors := [node for node in fast if node not in facts.now.drained]:
-        fastest = min(successors, key=voters_ms.__getitem__)
+    voter_syncs_ms = {node: sync_ms for node, sync_ms in syncs_ms.items() if node in facts.now.membership.voters}
+    fast_voters = [node for node in _voters_keeping_up(facts.now) if voter_syncs_ms.get(node, math.inf) < SYNC_MS_SLOW]
+    successors = [node for node in fast_voters if node not in facts.now.drained]
+    if successors:
+        fastest = min(successors, key=lambda node: voter_syncs_ms[node])
         return Advice("until then", Command("trigger transfer-leader", to=fastest))
-    needed_ms = SYNCS_PER_TIMEOUT * max(voters_ms.values(), default=0.0)
+    needed_ms = SYNCS_PER_TIMEOUT * max(voter_syncs_ms.values(), default=0.0)
     if _timeout_ms(facts) < needed_ms:
         return _longer_timeouts(facts, needed_ms).under("if the disks stay slow")
     return Advice()
@@ -59,7 +60,7 @@ def _slow_link(facts: DoctorInput) -> Iterator[Diagnosis]:
     trips_ms = {node: facts.now.targets[node].round_trip_min_ms or 0.0 for node in _voters_keeping_up(facts.now)}
     if not trips_ms:
         return
-    farthest = max(trips_ms, key=trips_ms.__getitem__)
+    farthest = max(trips_ms, key=lambda node: trips_ms[node])
     needed_ms = ROUND_TRIPS_PER_TIMEOUT * trips_ms[farthest]
     if (timeout_ms := _timeout_ms(facts)) < needed_ms:
         evidence = (
@@ -86,8 +87,9 @@ def _voters_keeping_up(observed: Observation) -> list[int]:
 
 def _timeout_ms(facts: DoctorInput) -> float:
     """Return the shortest election timeout of any voter, or infinity if no voter has reported its settings."""
-    known = [one for node, one in facts.settings.items() if one is not None and node in facts.now.membership.voters]
-    values = [one.settings.get("raft.election_timeout_min_ms") for one in known]
+    voters = facts.now.membership.voters
+    of_voters = [reported for node, reported in facts.settings.items() if reported is not None and node in voters]
+    values = [reported.settings.get("raft.election_timeout_min_ms") for reported in of_voters]
     return min((value for value in values if isinstance(value, int)), default=math.inf)
 
 

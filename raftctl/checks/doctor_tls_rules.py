@@ -1,6 +1,9 @@
 """Rules of `raftctl doctor` about TLS: certificates that expire, and a cluster that is moving from
 plaintext to TLS or to another CA. Each finding names the next step.
 
+A certificate is *due* once the time for its renewal has come, and a CA that is not due is *lasting*. A node's
+`own_authorities` are the CAs of `raftctl cert` among those that it trusts.
+
 Source: docs/security.md.
 """
 
@@ -49,9 +52,10 @@ def _undelivered_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     for status, tls in _with_tls(facts):
         node = status.node_id
-        latest_not_before, key = facts.latest_certificates.get(node, ("", Path()))
-        if latest_not_before > tls.certificate.not_before and not _is_due(tls.certificate):
-            files = key.with_suffix(".crt"), key
+        latest_not_before, key_file = facts.latest_certificates.get(node, ("", Path()))
+        has_newer_certificate = latest_not_before > tls.certificate.not_before
+        if has_newer_certificate and not _is_due(tls.certificate):
+            files = key_file.with_suffix(".crt"), key_file
             fix = to_deliver(facts, f"copy {listed(files)} to its machine", "tls.cert", [node])
             yield Diagnosis(Severity.WARN, "does not use its latest certificate", fix, node=node)
 
@@ -59,11 +63,11 @@ def _undelivered_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _ending_intermediates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the expiring intermediate certificates that the certificates of nodes depend on."""
     secure = _with_tls(facts)
-    intermediates = dict.fromkeys(one for _status, tls in secure for one in tls.intermediates)
-    for one in filter(_is_due, intermediates):
-        nodes = node_list([status.node_id for status, tls in secure if one in tls.intermediates])
+    intermediates = dict.fromkeys(certificate for _status, tls in secure for certificate in tls.intermediates)
+    for intermediate in filter(_is_due, intermediates):
+        nodes = node_list([status.node_id for status, tls in secure if intermediate in tls.intermediates])
         fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
-        yield _ending(f"the intermediate certificate {one.subject} of {nodes}", one, fix)
+        yield _ending(f"the intermediate certificate {intermediate.subject} of {nodes}", intermediate, fix)
 
 
 def _ending_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -90,8 +94,7 @@ def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[
     secure = _with_tls(facts)
     lacking = [status.node_id for status, tls in secure if not _has_lasting(tls.own_authorities)]
     for node in lacking:
-        fix = to_deliver(facts, f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to its machine", "tls.ca", [node])
-        yield _ending("the newest CA that it trusts", authority, fix, node)
+        yield _ending("the newest CA that it trusts", authority, _to_deliver_authorities(facts, node), node)
     if lacking:
         return  # every node must trust the successor before any node gets a certificate from it
     for node in [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
@@ -105,9 +108,12 @@ def lasting_authorities(observed: Observation) -> set[str]:
 
 
 def _authority_in_use(tls: Tls) -> Certificate | None:
-    """Return the CA that issued a node's certificate. For version 0.2.0 the CA is found by its name."""
-    named = [one for one in tls.authorities if one.subject == tls.certificate.issuer]
-    return tls.authority or max(named or tls.authorities, key=lambda one: one.not_after, default=None)
+    """Return the CA that issued a node's certificate."""
+    if tls.authority is not None:
+        return tls.authority
+    # Version 0.2.0 does not report that CA. So take the one that expires last, if possible of those with the issuer's name.
+    with_issuers_name = [authority for authority in tls.authorities if authority.subject == tls.certificate.issuer]
+    return max(with_issuers_name or tls.authorities, key=lambda authority: authority.not_after, default=None)
 
 
 def _ending(what: str, certificate: Certificate, fix: Hint, node: int | None = None) -> Diagnosis:
@@ -167,15 +173,18 @@ def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
     secure = _with_tls(facts)
     if not secure:
         return
-    without = [status.node_id for status in facts.now.statuses if status.tls is None]
-    allowing = [status.node_id for status, tls in secure if tls.mode == "allow"]
-    plain = [(status.node_id, other) for status, tls in secure for other, is_tls in tls.links.items() if not is_tls]
-    if without:
-        yield from (_without_tls(facts.now, node) for node in without)
-    elif allowing and plain:
-        yield from (_plain_link(facts.now, node, other) for node, other in plain)
-    elif allowing:
-        yield _still_allowing(facts, allowing)
+    without_tls = [status.node_id for status in facts.now.statuses if status.tls is None]
+    if without_tls:
+        yield from (_without_tls(facts.now, node) for node in without_tls)
+        return
+    allowing_plaintext = [status.node_id for status, tls in secure if tls.mode == "allow"]
+    if not allowing_plaintext:
+        return
+    plain_links = [(status.node_id, peer) for status, tls in secure for peer, is_tls in tls.links.items() if not is_tls]
+    if plain_links:
+        yield from (_plain_link(facts.now, node, peer) for node, peer in plain_links)
+    else:
+        yield _still_allowing(facts, allowing_plaintext)
 
 
 def _without_tls(observed: Observation, node: int) -> Diagnosis:
@@ -205,61 +214,80 @@ def _still_allowing(facts: DoctorInput, nodes: list[int]) -> Diagnosis:
 
 def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the last step from plaintext to TLS: a node requires TLS, but the membership still has its `http` URL."""
-    secure = {status.node_id: status for status, tls in _with_tls(facts) if tls.mode == "require"}
+    requiring_tls = {status.node_id: status for status, tls in _with_tls(facts) if tls.mode == "require"}
     for node, url in _reported_urls(facts.now).items():
-        if node in secure and url.lower().startswith("http:"):
-            status = secure[node]
-            fix = Command("member set-address", f"{node}={status.advertised.raft},https{url[4:]}")
+        if node in requiring_tls and url.lower().startswith("http:"):
+            status = requiring_tls[node]
+            https_url = "https" + url[len("http") :]
+            fix = Command("member set-address", f"{node}={status.advertised.raft},{https_url}")
             evidence = f"accepts only TLS, but the membership lists it at {url}"
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
 def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report the next step from one CA of `raftctl cert` to its successor. These findings are only
-    remarks.
+    """Report the next step from one CA of `raftctl cert` to its successor. These findings are only remarks.
+
+    First every node must trust the newest CA. Then each gets a certificate from it. Last, the earlier CAs are dropped.
     """
     by_subject = _generations(facts)
     if len(by_subject) < 2:
         return
-    latest = max(by_subject.values(), key=lambda one: one.not_before)
-    lacking = [status.node_id for status, tls in _with_tls(facts) if latest not in tls.own_authorities]
-    late = [node for node, one in sorted(known_certificates(facts).items()) if one.issuer != latest.subject]
-    copy = f"copy {quote(str(facts.certificate_folder / 'ca.crt'))} to"
-    if lacking:
-        for node in lacking:
-            fix = to_deliver(facts, f"{copy} its machine", "tls.ca", [node])
-            yield Diagnosis(Severity.INFO, f"does not trust the newest CA, {latest.subject}", fix, node=node)
-    elif late:
-        for node in late:
-            yield Diagnosis(
-                Severity.INFO, "its certificate is from an earlier CA", _renew_and_deliver(facts, node), node=node
-            )
-    else:
-        earlier = listed(sorted(by_subject.keys() - {latest.subject}))
-        drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
-        deliver = to_deliver(facts, f"{copy} every machine", "tls.ca")
-        fix = Advice("renew the clients' certificates, too", "then", drop, deliver)
-        evidence = f"no node has a certificate from {earlier} any more, but the nodes still trust that CA"
-        yield Diagnosis(Severity.INFO, evidence, fix)
+    newest = max(by_subject.values(), key=lambda authority: authority.not_before)
+
+    not_trusting = [status.node_id for status, tls in _with_tls(facts) if newest not in tls.own_authorities]
+    for node in not_trusting:
+        fix = _to_deliver_authorities(facts, node)
+        yield Diagnosis(Severity.INFO, f"does not trust the newest CA, {newest.subject}", fix, node=node)
+    if not_trusting:
+        return
+
+    certificates = sorted(known_certificates(facts).items())
+    not_renewed = [node for node, certificate in certificates if certificate.issuer != newest.subject]
+    for node in not_renewed:
+        yield Diagnosis(Severity.INFO, "its certificate is from an earlier CA", _renew_and_deliver(facts, node), node=node)
+    if not_renewed:
+        return
+
+    yield _unused_authorities(facts, sorted(by_subject.keys() - {newest.subject}))
+
+
+def _unused_authorities(facts: DoctorInput, subjects: list[str]) -> Diagnosis:
+    """Return the finding about earlier CAs that the nodes trust, but no longer need."""
+    drop = in_folder(Command("cert ca", drop_earlier=True), facts.certificate_folder)
+    deliver = to_deliver(facts, f"copy {_quoted_ca_file(facts)} to every machine", "tls.ca")
+    fix = Advice("renew the clients' certificates, too", "then", drop, deliver)
+    evidence = f"no node has a certificate from {listed(subjects)} any more, but the nodes still trust that CA"
+    return Diagnosis(Severity.INFO, evidence, fix)
+
+
+def _to_deliver_authorities(facts: DoctorInput, node: int) -> Advice:
+    return to_deliver(facts, f"copy {_quoted_ca_file(facts)} to its machine", "tls.ca", [node])
+
+
+def _quoted_ca_file(facts: DoctorInput) -> str:
+    return quote(str(facts.certificate_folder / "ca.crt"))
 
 
 def _generations(facts: DoctorInput) -> dict[str, Certificate]:
     """Return, by subject, the CAs of `raftctl cert` that the nodes trust, and newer ones that only raftctl trusts."""
     secure = _with_tls(facts)
-    of_nodes = {one.subject: one for _status, tls in secure for one in tls.own_authorities}
+    of_nodes = {authority.subject: authority for _status, tls in secure for authority in tls.own_authorities}
     if not of_nodes:
         return {}
-    newest = max(one.not_before for one in of_nodes.values())
-    own_names = {(tls.domain,) for _status, tls in secure}
-    newer = {one.subject: one for one in facts.authorities if one.names in own_names and one.not_before > newest}
+    newest_of_nodes = max(authority.not_before for authority in of_nodes.values())
+    cluster_names = {(tls.domain,) for _status, tls in secure}
+    of_this_cluster = [authority for authority in facts.authorities if authority.names in cluster_names]
+    newer = {authority.subject: authority for authority in of_this_cluster if authority.not_before > newest_of_nodes}
     return of_nodes | newer
 
 
 def _reported_urls(observed: Observation) -> dict[int, str]:
     """Return the URLs of the members as the nodes report them, which may differ from the URLs that raftctl uses."""
     report = observed.report(observed.view.node_id) if observed.view is not None else None
-    raw: Any = report.raw if report is not None else None
-    return {int(node): address["management"] for node, address in raw["membership"]["nodes"].items()} if raw else {}
+    if report is None or not report.raw:
+        return {}
+    raw_status: Any = report.raw
+    return {int(node): address["management"] for node, address in raw_status["membership"]["nodes"].items()}
 
 
 def _with_tls(facts: DoctorInput) -> list[tuple[NodeStatus, Tls]]:

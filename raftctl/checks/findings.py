@@ -53,8 +53,13 @@ class Finding(msgspec.Struct, frozen=True):
     overridable: bool = False
 
     def __str__(self) -> str:
-        needs = {Verdict.WARN: "recommended", Verdict.OVERRIDDEN: "overridden; required"}.get(self.verdict, "required")
-        return f"{self.rule}: {self.measured} ({needs}: {self.threshold})"
+        if self.verdict == Verdict.WARN:
+            label = "recommended"
+        elif self.verdict == Verdict.OVERRIDDEN:
+            label = "overridden; required"
+        else:
+            label = "required"
+        return f"{self.rule}: {self.measured} ({label}: {self.threshold})"
 
     def as_warning(self) -> Finding:
         """Return the finding with a warning in place of a refusal. Any other verdict stays."""
@@ -94,8 +99,8 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
         if rule not in by_rule:
             raise usage(f"--override {rule}: this action has no such rule", f"its rules are: {', '.join(by_rule) or 'none'}")
         if not by_rule[rule].overridable:
-            may = ", ".join(item.rule for item in findings if item.overridable) or "none"
-            raise usage(f"--override {rule}: this rule cannot be overridden", f"rules that can be overridden: {may}")
+            overridable = ", ".join(item.rule for item in findings if item.overridable) or "none"
+            raise usage(f"--override {rule}: this rule cannot be overridden", f"rules that can be overridden: {overridable}")
     overridden = partial(msgspec.structs.replace, verdict=Verdict.OVERRIDDEN)
     return [overridden(item) if item.verdict.refuses and item.rule in overrides else item for item in findings]
 
@@ -129,13 +134,17 @@ def enforce(findings: Sequence[Finding], what: str) -> None:
 
 
 def _hints(failed: Sequence[Finding]) -> Hint:
-    """Return what to do about the failed rules.
-
-    If some of them cannot be overridden, only those get a hint, because an override of the others would not help.
-    """
-    binding = [item for item in failed if not item.overridable]
-    steps = [step for item in binding or failed for step in Advice(item.hint).steps]
-    if binding or steps:
-        return Advice(*dict.fromkeys(steps))
+    """Return what to do about the failed rules."""
+    not_overridable = [item for item in failed if not item.overridable]
+    if not_overridable:  # only these get a hint, because an override of the others would not help
+        return _joined_hints(not_overridable)
+    if advice := _joined_hints(failed):
+        return advice
     overrides = dict.fromkeys(f"--override {item.rule}" for item in failed)
     return f"to continue anyway, add {' '.join(overrides)}"
+
+
+def _joined_hints(findings: Sequence[Finding]) -> Advice:
+    """Return the steps of all hints, without repeating a step."""
+    steps = [step for item in findings for step in Advice(item.hint).steps]
+    return Advice(*dict.fromkeys(steps))

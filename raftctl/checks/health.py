@@ -89,8 +89,9 @@ def health_of(observed: Observation, *besides: Check) -> Health:
     return Health(worst, tuple(checks))
 
 
-def _check(name: str, ok: bool, measured: str, otherwise: Condition = Condition.DEGRADED) -> Check:
-    return Check(name, Condition.OK if ok else otherwise, measured)
+def _check(name: str, ok: bool, measured: str) -> Check:
+    """Return a check whose failure makes the cluster degraded."""
+    return Check(name, Condition.OK if ok else Condition.DEGRADED, measured)
 
 
 def _leader(observed: Observation) -> Check:
@@ -103,10 +104,10 @@ def _leader(observed: Observation) -> Check:
         measured = doubt or f"no node leads (latest term {observed.term})"
         return Check("leader", Condition.NO_QUORUM, measured, is_unknown=bool(doubt))
     voters = [status for status in observed.statuses if status.node_id in observed.membership.voters and not status.stopped]
-    dissent = [status.node_id for status in voters if (status.leader, status.term) != (leader.node_id, leader.term)]
+    disagreeing = [status.node_id for status in voters if (status.leader, status.term) != (leader.node_id, leader.term)]
     measured = f"node {leader.node_id} leads term {leader.term}"
-    if dissent:
-        return _check("leader", False, f"{measured}; {node_list(dissent, 'disagrees', 'disagree')}")
+    if disagreeing:
+        return _check("leader", False, f"{measured}; {node_list(disagreeing, 'disagrees', 'disagree')}")
     return _check("leader", True, measured)
 
 
@@ -124,29 +125,27 @@ def _quorum(observed: Observation) -> Check:
         return Check("quorum", Condition.NO_QUORUM, f"{measured}; the leader answers no write")
     if not quorum.reached and quorum.takes_writes:
         measured += f"; the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
-        return _check("quorum", False, measured)
+        return Check("quorum", Condition.DEGRADED, measured)
     if not quorum.reached and not quorum.is_lost:
-        return _check("quorum", False, f"{measured}; {quorum.unknown} not polled in time")
+        return Check("quorum", Condition.DEGRADED, f"{measured}; {quorum.unknown} not polled in time")
     if doubt := observed.doubt_of_lost_quorum:
         return Check("quorum", Condition.NO_QUORUM, f"{measured}; {doubt}", is_unknown=True)
-    return _check("quorum", quorum.reached, measured, Condition.NO_QUORUM)
+    return Check("quorum", Condition.OK if quorum.reached else Condition.NO_QUORUM, measured)
 
 
 def _members(observed: Observation) -> Check:
-    """Check that every member is up.
-
-    An endpoint whose node id is unknown fails the check only if it is misplaced, or if the members are unknown too.
-    """
-    nameless = [node for node in observed.nodes if node.node_id is None]
+    """Check that every member is up."""
+    unidentified = [report for report in observed.nodes if report.node_id is None]
+    # An endpoint whose node id is unknown fails the check only if it is misplaced, or if the members are unknown too.
+    failing_endpoints = [report for report in unidentified if report.is_misplaced or not observed.knows_members]
     absent = [f"node {node_id} {_member_absence(observed, node_id, why)}" for node_id, why in observed.absences.items()]
-    failing_endpoints = [node for node in nameless if node.is_misplaced or not observed.knows_members]
-    absent += [f"{node.management} {_endpoint_absence(node)}" for node in failing_endpoints]
+    absent += [f"{report.management} {_endpoint_absence(report)}" for report in failing_endpoints]
     if absent:
         return _check("members", False, f"{listed(absent)}; {_outlook(observed)}")
     if not observed.quorum.voters and not observed.is_uninitialised:
         return _check("members", False, "no node that answers knows the members")
     measured = f"all up, {_outlook(observed)}"
-    if silent := [node.management for node in nameless]:
+    if silent := [report.management for report in unidentified]:
         measured += f"; {listed(silent)} {by_count(len(silent), 'is', 'are')} unreachable and not in the membership"
     return _check("members", True, measured)
 
@@ -189,17 +188,19 @@ def _replication(observed: Observation) -> Check:
         may_have_leader = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
         return _check("replication", False, f"unknown: {'the leader does not answer' if may_have_leader else 'no leader'}")
     faults = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
-    lags: list[int] = []
+    lags_of_healthy: list[int] = []
     for node_id, target in observed.targets.items():
         if (fault := _replication_fault(observed, node_id, target)) is not None:
             faults.append(f"node {node_id} {fault}")
         else:
-            lags.append(target.lag)
-    lag = max(lags, default=0)
-    behind = f"at most {lag} {by_count(lag, 'entry', 'entries')} behind"
+            lags_of_healthy.append(target.lag)
+    largest_lag = max(lags_of_healthy, default=0)
+    behind = f"at most {largest_lag} {by_count(largest_lag, 'entry', 'entries')} behind"
     if not faults:
         return _check("replication", True, behind)
-    return _check("replication", False, f"{listed(faults)}; the others {behind}" if lags else listed(faults))
+    if not lags_of_healthy:
+        return _check("replication", False, listed(faults))
+    return _check("replication", False, f"{listed(faults)}; the others {behind}")
 
 
 def _replication_fault(observed: Observation, node_id: int, target: Replication) -> str | None:

@@ -5,6 +5,7 @@ other run.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.wording import voter_sets
@@ -25,6 +26,13 @@ from raftctl.cluster.models import NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Absence, Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import by_count, human_ms, listed, node_list
+
+
+class _Health(NamedTuple):
+    """The condition of a voter. `text` describes it, and follows the voter's name."""
+
+    text: str
+    is_well: bool
 
 
 def one_leader(observed: Observation) -> Finding:
@@ -68,7 +76,12 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
     log_ids = {status.membership.order for status in asked}
     committed = "committed" if membership.committed else "not committed"
-    known = {0: "known by no running member", 1: "known by all"}.get(len(log_ids), "not yet known by all")
+    if not log_ids:
+        known = "known by no running member"
+    elif len(log_ids) == 1:
+        known = "known by all"
+    else:
+        known = "not yet known by all"
     measured = f"{voter_sets(membership.configs)}; {committed}, {known}"
     settled = len(membership.configs) == 1 and membership.committed and len(log_ids) == 1
     return finding("config-settled", settled, measured, "one voter set, committed, known by all")
@@ -79,34 +92,34 @@ def others_healthy(observed: Observation, target: int) -> Finding:
     timeout_ms = observed.view.election_timeout_max_ms if observed.view is not None else None
     contact_ms = max(timeout_ms or 0.0, CONTACT_MS_MIN)
     health = {node_id: _health(observed, node_id, contact_ms) for node_id in other_voters(observed, target)}
-    all_well = all(is_well for _text, is_well in health.values())
-    named = [f"node {node_id} {text}" for node_id, (text, is_well) in health.items() if all_well or not is_well]
-    measured = ", ".join(named) or "no other voter"
+    unwell = [node_id for node_id in health if not health[node_id].is_well]
+    named = unwell or list(health)
+    measured = ", ".join(f"node {node_id} {health[node_id].text}" for node_id in named) or "no other voter"
     threshold = f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(contact_ms)}"
-    hint = "" if all_well else "if a quorum of the other voters is enough for you, add --override others-healthy"
-    return finding("others-healthy", all_well and bool(health), measured, threshold, hint=hint, overridable=True)
+    hint = "if a quorum of the other voters is enough for you, add --override others-healthy" if unwell else ""
+    return finding("others-healthy", bool(health) and not unwell, measured, threshold, hint=hint, overridable=True)
 
 
-def _health(observed: Observation, node_id: int, contact_ms: float) -> tuple[str, bool]:
-    """Return a voter's condition, as the text that follows its name, and whether the voter is healthy."""
+def _health(observed: Observation, node_id: int, contact_ms: float) -> _Health:
+    """Return a voter's condition. `contact_ms` is the longest silence that still counts as contact."""
     if (status := observed.status(node_id)) is not None and status.is_damaged:
-        return f"has {status.data_fault} data", False
+        return _Health(f"has {status.data_fault} data", is_well=False)
     if observed.absence(node_id) is Absence.STALLED:
-        return observed.stall(node_id), False
+        return _Health(observed.stall(node_id), is_well=False)
     if observed.leader is not None and observed.leads(node_id):
         quorum_ms = observed.leader.last_quorum_acked_ms_ago
         has_quorum = quorum_ms is None or quorum_ms <= contact_ms
-        return f"leads (quorum contact {human_ms(quorum_ms)} ago)", has_quorum
+        return _Health(f"leads (quorum contact {human_ms(quorum_ms)} ago)", is_well=has_quorum)
     if status is None or node_id in observed.down:
-        return str(observed.absence(node_id)), False
+        return _Health(str(observed.absence(node_id)), is_well=False)
     replication = observed.replication(node_id)
     if replication is None:
-        return "has an unknown state, because no leader reports on it", False
+        return _Health("has an unknown state, because no leader reports on it", is_well=False)
     silent_ms = replication.last_ack_ms_ago
     is_in_contact = silent_ms is not None and silent_ms <= contact_ms
     is_well = replication.lag <= LAG_MAX and is_in_contact and replication.state == Flow.REPLICATE
     heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
-    return f"is {replication.condition}, {heard}", is_well
+    return _Health(f"is {replication.condition}, {heard}", is_well)
 
 
 def no_other_recovering(observed: Observation, target: int, *, may_be_blank: bool = False) -> Finding:
@@ -117,22 +130,22 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
     """
     waiting = [status.node_id for status in observed.statuses if _awaits_admission(observed, status)]
     excused = {target, *waiting} if may_be_blank else {target}
-    found: list[str] = []
+    problems: list[str] = []
     for status in observed.statuses:
         if status.node_id in excused or status.node_id not in observed.membership.members:
             continue  # a blank node outside the cluster does not matter
         if status.recovering is not None:
-            found.append(f"node {status.node_id} is recovering")
+            problems.append(f"node {status.node_id} is recovering")
         if not status.is_started:
-            found.append(f"node {status.node_id} is {status.bootstrap_state}")
+            problems.append(f"node {status.node_id} is {status.bootstrap_state}")
     for node_id, replication in observed.targets.items():
         if node_id != target and replication.revert_armed:
-            found.append(f"node {node_id} is allowed to rejoin with less data")
+            problems.append(f"node {node_id} is allowed to rejoin with less data")
         if node_id not in excused and replication.state == Flow.REVERTED:
-            found.append(f"node {node_id} has lost entries")
+            problems.append(f"node {node_id} has lost entries")
     threshold = "no other member is blank, is recovering, has lost entries or may rejoin with less data"
-    hint = see("doctor") if found else ""
-    return finding("no-other-recovering", not found, ", ".join(found) or "none", threshold, hint=hint)
+    hint = see("doctor") if problems else ""
+    return finding("no-other-recovering", not problems, ", ".join(problems) or "none", threshold, hint=hint)
 
 
 def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
@@ -155,12 +168,17 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
         measured = f"node {leader.node_id} is the leader, and its data is {leader.data_fault}"
         hint = Advice("let another node lead", Command("trigger transfer-leader"))
         return finding("snapshot-or-log", False, measured, required, hint=hint)
+    return _has_no_gap(leader)
+
+
+def _has_no_gap(leader: NodeStatus) -> Finding:
+    """Check that the leader's snapshot covers every entry that its log has purged."""
     purged = index_of(leader.purged)
-    end = index_of(leader.snapshot)
-    last = index_of(leader.last_log)
-    log = f"log from {purged + 1} to {last}" if last > purged else f"no log after {last}"
-    measured = f"snapshot up to {end}, {log}" if end else f"no snapshot, {log}"
-    holds = purged == 0 or end >= purged
+    snapshot_end = index_of(leader.snapshot)
+    log_end = index_of(leader.last_log)
+    log = f"log from {purged + 1} to {log_end}" if log_end > purged else f"no log after {log_end}"
+    measured = f"snapshot up to {snapshot_end}, {log}" if snapshot_end else f"no snapshot, {log}"
+    holds = purged == 0 or snapshot_end >= purged
     return finding("snapshot-or-log", holds, measured, "a log from entry 1, or a snapshot up to the start of the log")
 
 
@@ -171,26 +189,39 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, 
         retires: The runbook sets outdated data aside. A node with such data is fenced, so it never ends
             its recovery by itself, and that recovery is no sign of another run.
     """
-    found: list[str] = []
-    hint: Hint = ""
-    if lock_holder is not None:
-        found.append(lock_holder.text)
-        hint = lock_holder.hint
-    replication = observed.replication(target)
-    if replication is not None and replication.revert_armed:
-        found.append(f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}")
-        revoke = Command("trigger allow-next-revert", to=target, no_allow=True)
-        hint = hint or Advice("unless another rejoin is in progress", revoke)
-    status = observed.status(target)
-    is_fenced = status is not None and must_retire(observed, status)
-    recovery = status.recovering if status is not None and not status.cannot_start else None
-    if recovery is not None and not (retires and is_fenced):
-        found.append(f"node {target} is recovering up to {recovery.until}")
-        start_over = "to start over, add --override no-lock"
-        wait = Advice("to wait for the node to recover by itself", Command("health", wait=True), start_over)
-        hint = hint or (for_older_copy(observed, target) if is_fenced else wait)
+    possible_signs = [
+        lock_holder,
+        _unused_permission(observed, target),
+        _ongoing_recovery(observed, target, retires=retires),
+    ]
+    signs = [sign for sign in possible_signs if sign is not None]
+    measured = ", ".join(sign.text for sign in signs) or "no run is in progress"
+    first_hint = next((sign.hint for sign in signs if sign.hint), "")
     threshold = "no other run is in progress on this cluster"
-    return finding("no-lock", not found, ", ".join(found) or "no run is in progress", threshold, hint=hint, overridable=True)
+    return finding("no-lock", not signs, measured, threshold, hint=first_hint, overridable=True)
+
+
+def _unused_permission(observed: Observation, target: int) -> LockHolder | None:
+    """Return the target's permission to rejoin with less data as a sign of another run, or None if it has none."""
+    replication = observed.replication(target)
+    if replication is None or not replication.revert_armed:
+        return None
+    text = f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}"
+    revoke = Command("trigger allow-next-revert", to=target, no_allow=True)
+    return LockHolder(text, Advice("unless another rejoin is in progress", revoke))
+
+
+def _ongoing_recovery(observed: Observation, target: int, *, retires: bool) -> LockHolder | None:
+    """Return the target's recovery as a sign of another run, or None if it is no such sign. See `no_lock` for `retires`."""
+    status = observed.status(target)
+    if status is None or status.cannot_start or status.recovering is None:
+        return None
+    text = f"node {target} is recovering up to {status.recovering.until}"
+    is_fenced = must_retire(observed, status)
+    if is_fenced:
+        return None if retires else LockHolder(text, for_older_copy(observed, target))
+    start_over = "to start over, add --override no-lock"
+    return LockHolder(text, Advice("to wait for the node to recover by itself", Command("health", wait=True), start_over))
 
 
 def permission_expiry(target: Replication) -> str:
@@ -200,17 +231,21 @@ def permission_expiry(target: Replication) -> str:
 
 def quorum_without_target(observed: Observation, target: int) -> Finding:
     """Check that the other voters form a quorum. The target's old incarnation never answers again, so it cannot help."""
-    count = len(observed.membership.voters)
-    quorum = majority(count)
+    quorum = majority(len(observed.membership.voters))
     up = observed.up_without(target)
     measured = voters_up_without(observed, target)
-    hint: Hint = to_restore_quorum(observed, without=target)
-    if count <= 2 and observed.is_up(target):
-        hint = f"every quorum needs node {target}, so grow the cluster to three voters first"
-    elif count <= 2:
-        restore = f"the other voters are too few for a quorum, so restore the data directory of node {target} as it was when the node stopped"
-        hint = Advice(restore, IF_LOST if has_lost_vote(observed, target) else "")
+    hint = _to_get_quorum_without(observed, target)
     return finding("quorum-without-target", len(up) >= quorum, measured, f"at least {quorum}", hint=hint)
+
+
+def _to_get_quorum_without(observed: Observation, target: int) -> Hint:
+    is_in_every_quorum = len(observed.membership.voters) <= 2
+    if not is_in_every_quorum:
+        return to_restore_quorum(observed, without=target)
+    if observed.is_up(target):
+        return f"every quorum needs node {target}, so grow the cluster to three voters first"
+    restore = f"the other voters are too few for a quorum, so restore the data directory of node {target} as it was when the node stopped"
+    return Advice(restore, IF_LOST if has_lost_vote(observed, target) else "")
 
 
 def tolerance_left(observed: Observation, target: int) -> int:

@@ -180,8 +180,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def leaves_keys_out(self) -> bool:
         """Whether the node reaches `last` only by skipping the damaged keys of its database."""
-        strict = self.skipping_damaged(skips=False)
-        reaches_last_anyway = strict.has_state and strict.last == self.last
+        without_skipping = self.skipping_damaged(skips=False)
+        reaches_last_anyway = without_skipping.has_state and without_skipping.last == self.last
         return self.has_state and not reaches_last_anyway
 
     @property
@@ -221,8 +221,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         force. So that configuration also supersedes a change that a deposed leader appended and never
         committed.
         """
-        covered = [msgspec.structs.replace(one.membership, log_id=one.last_log_id) for one in self.snapshots or ()]
-        return [self.identity.membership, *covered, *(self.log.memberships if self.log is not None else ())]
+        snapshots = self.snapshots or ()
+        of_snapshots = [msgspec.structs.replace(snapshot.membership, log_id=snapshot.last_log_id) for snapshot in snapshots]
+        of_log = self.log.memberships if self.log is not None else ()
+        return [self.identity.membership, *of_snapshots, *of_log]
 
 
 class Choice(msgspec.Struct, frozen=True, kw_only=True):
@@ -265,11 +267,13 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether a committed change has certainly removed a node that a survivor once knew as a member."""
         if not all(report.has_whole_log for report in self.survivors):  # a lost entry may have added the node
             return False
-        configurations = [one for report in self.survivors for one in report.configurations]
-        last_committed = max((one.order for one in configurations if one.order <= self.committed), default=BEFORE_LOG)
+        configurations = [configuration for report in self.survivors for configuration in report.configurations]
+        committed_ids = [configuration.order for configuration in configurations if configuration.order <= self.committed]
+        last_committed = max(committed_ids, default=BEFORE_LOG)
+        if last_committed <= BEFORE_LOG:  # no change is known to be committed
+            return False
         # The node must be absent from the last committed configuration, and from every later one.
-        since = [one for one in configurations if one.order >= last_committed]
-        return last_committed > BEFORE_LOG and all(node not in one.members for one in since)
+        return all(node not in later.members for later in configurations if later.order >= last_committed)
 
     def survivor(self, node: int) -> Report | None:
         return next((report for report in self.survivors if report.node_id == node), None)
@@ -298,7 +302,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     configuration = _newest_configuration(reports)
     committed = max(report.committed for report in reports)
     chosen = _newest_log(reports, committed)
-    covered = _covered_by(chosen, reports)
+    covered_survivors = _covered_by(chosen, reports)
     forks = {report.node_id: _fork(report, chosen) for report in reports if report is not chosen}
     return Choice(
         cluster=chosen.identity.cluster,
@@ -309,7 +313,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         lost=dict(lost),
         committed=committed,
         level_until=_level_until(chosen, reports),
-        loses_nothing=all(_holds_one_of_each_quorum(config, covered) for config in configuration.configs),
+        loses_nothing=all(_holds_one_of_each_quorum(config, covered_survivors) for config in configuration.configs),
         forks={node: fork for node, fork in forks.items() if fork is not None},
     )
 
@@ -319,10 +323,10 @@ def _newest_log(reports: Sequence[Report], committed: LogId) -> Report:
 
     Among those, the newest log wins. Of equal logs, one that leaves no keys out wins, and then the lowest node id.
     """
-    usable = [report for report in reports if report.has_state] or reports
-    holding = [report for report in usable if report.last >= committed and report.last.index >= committed.index]
+    with_state = [report for report in reports if report.has_state] or reports
+    with_committed = [report for report in with_state if report.last >= committed and report.last.index >= committed.index]
     return max(
-        holding or usable,
+        with_committed or with_state,
         key=lambda report: (report.last.term, report.last.index, not report.leaves_keys_out, -report.node_id),
     )
 
@@ -337,7 +341,10 @@ def _level_until(chosen: Report, reports: Sequence[Report]) -> str | None:
 
 
 def _covered_by(chosen: Report, reports: Sequence[Report]) -> dict[int, str]:
-    """Return the incarnation of each survivor whose log is whole, and not newer than the chosen log."""
+    """Return the incarnation of each survivor whose log is whole, and not newer than the chosen log.
+
+    The chosen log has every committed entry that such a survivor acknowledged.
+    """
     if not chosen.has_state:
         return {}
     covered = [report for report in reports if report.has_whole_log and report.last <= chosen.last]
@@ -385,21 +392,25 @@ def _fork(report: Report, chosen: Report) -> int | None:
     """Return the first index at which a survivor's log differs from the chosen log, or None if the logs agree."""
     if report.log is None or chosen.log is None:
         return None
-    theirs = report.log
-    ours = chosen.log
-    first = max((theirs.purged or BEFORE_LOG).index, (ours.purged or BEFORE_LOG).index) + 1
-    upto = min((theirs.last or BEFORE_LOG).index, (ours.last or BEFORE_LOG).index)
-    # Two logs can begin to differ only where the leader changes in one of them.
-    starts = {first, *(run.first_index for run in (*theirs.runs, *ours.runs))}
-    for index in sorted(start for start in starts if first <= start <= upto):
-        if _leader_at(theirs, index) != _leader_at(ours, index):
+    log = report.log
+    chosen_log = chosen.log
+    first_shared = max((log.purged or BEFORE_LOG).index, (chosen_log.purged or BEFORE_LOG).index) + 1
+    last_shared = min((log.last or BEFORE_LOG).index, (chosen_log.last or BEFORE_LOG).index)
+    # Two logs can begin to differ only at the first index that both have, or where the leader changes in one of them.
+    leader_changes = {run.first_index for run in (*log.runs, *chosen_log.runs)}
+    for index in sorted({first_shared, *leader_changes}):
+        if first_shared <= index <= last_shared and _leader_at(log, index) != _leader_at(chosen_log, index):
             return index
     return None
 
 
 def _leader_at(log: _Log, index: int) -> tuple[int, int] | None:
-    run = max((run for run in log.runs if run.first_index <= index), key=lambda run: run.first_index, default=None)
-    return None if run is None else (run.term, run.node_id)
+    """Return the term and the id of the leader that wrote the entry `index`, or None if the log does not say."""
+    begun = [run for run in log.runs if run.first_index <= index]
+    if not begun:
+        return None
+    latest = max(begun, key=lambda run: run.first_index)
+    return latest.term, latest.node_id
 
 
 # --- the rules ------------------------------------------------------------------------------------
@@ -413,14 +424,15 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
     """
     of_cluster = [status for status in signs.statuses.values() if status.cluster_id == choice.cluster_id]
     alive = {status.node_id for status in of_cluster if not (status.stopped and status.fatal)}
-    running = [
+    running_survivors = [
         report.node_id for report in choice.survivors if report.running_process is not None or report.node_id in alive
     ]
+    alive_without_report = sorted(alive.difference(running_survivors))
     return [
         _majority_lost(choice),
         _all_accounted(choice),
-        _lost_silent(sorted(alive.difference(running)), signs),
-        _stopped(running),
+        _lost_silent(alive_without_report, signs),
+        _stopped(running_survivors),
         _not_recovered(choice, signs),
         *_state_rules(choice),
     ]
@@ -432,8 +444,9 @@ def _majority_lost(choice: Choice) -> Finding:
     has_quorum = bool(configs) and all(_count_survivors(config, sound) >= majority(len(config)) for config in configs)
     counts = []
     for config in configs:
-        left = _count_survivors(config, sound)
-        counts.append(f"{left} of {len(config)} voters {by_count(left, 'is', 'are')} left, {majority(len(config))} needed")
+        surviving = _count_survivors(config, sound)
+        needed = majority(len(config))
+        counts.append(f"{surviving} of {len(config)} voters {by_count(surviving, 'is', 'are')} left, {needed} needed")
     measured = "; ".join(counts) or "no configuration is known"
     hint = "no recovery is needed: start the surviving nodes"
     return finding("majority-lost", not has_quorum, measured, "the survivors are too few for a quorum", hint=hint)

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import renewal_due, seconds
 from raftctl.advice import FILE, NAME, URL, Advice, Command, Hint, N, OtherCommand, Placeholder
@@ -16,7 +15,7 @@ from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
 from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
-from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, PeerUrl
+from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, CertificateInUse, PeerUrl
 from raftctl.cluster.models import NodeStatus
 from raftctl.config.endpoint_url import has_loopback_host
 from raftctl.credentials.renewal import how_to_renew
@@ -25,12 +24,31 @@ from raftctl.text import human_bytes, human_ms, human_seconds, listed, node_list
 QUOTA_SHARE_MAX: Final = 0.8
 FRAGMENTED_BYTES_MIN: Final = 100 * 1024 * 1024
 """Below this size, the reclaimed space is not worth the pause of a defragmentation."""
-_DISK_LIMITS: Final = (("wal_fsync_p99_s", "log syncs", 0.010, 0.5), ("commit_p99_s", "commits", 0.025, 0.25))
-"""For each 99th percentile: its field in `Metrics`, its name in a finding, the limit in seconds that etcd's FAQ
-advises, and the limit at which etcd's alerting rules warn.
-"""
-_LEADER_CHANGES_ALERT: Final = (4, 900.0)
-"""The number of leader changes, and the period in seconds, at which etcd's alerting rules warn."""
+
+
+class _DiskLimit(NamedTuple):
+    """The limits for the 99th percentile of one kind of disk operation.
+
+    Attributes:
+        field: The percentile's field in `Metrics`.
+        operations: What a finding calls the operations.
+        advised_s: The limit that etcd's FAQ advises.
+        alert_s: The limit at which etcd's alerting rules warn.
+    """
+
+    field: str
+    operations: str
+    advised_s: float
+    alert_s: float
+
+
+_DISK_LIMITS: Final = (
+    _DiskLimit("wal_fsync_p99_s", "log syncs", advised_s=0.010, alert_s=0.5),
+    _DiskLimit("commit_p99_s", "commits", advised_s=0.025, alert_s=0.25),
+)
+_ALERT_LEADER_CHANGES: Final = 4
+"""etcd's alerting rules warn at this number of leader changes within `_ALERT_PERIOD_S`."""
+_ALERT_PERIOD_S: Final = 900.0
 _LAST_DAY_S: Final = 86400.0
 _UPDATE: Final = "update to the latest patch release"
 _COMPARE: Final = Command("verify digest", timeout="10m")
@@ -64,27 +82,34 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     """Return how to shrink the databases.
 
     A compaction deletes history that clients may need, so the fix is automatic only if it needs no compaction.
-    If no history is left, the fix is to defragment, even if the figures promise no gain: etcd counts the space
-    that a compaction has freed only after further writes, which a full database refuses.
-
-    A compaction keeps the latest value of every key, so the advice can safely name the latest revision.
 
     Args:
         is_full: Whether etcd has raised the alarm `nospace`.
     """
     if facts.now.has_alarm("corrupt", LEFTOVER_ALARM):
         return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
-    source = facts.now.leader or next(iter(facts.now.statuses), None)
-    revision = source.etcd.revision if source and source.etcd else 0
-    compact = Command("compact", upto=revision or Placeholder("REVISION"))
     shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
     if facts.etcd.is_compacted:
+        # No history is left. A defragmentation is advised even if the figures promise no gain, because etcd counts the
+        # space that a compaction has freed only after further writes, which a full database refuses.
         return Advice(shrink, "if that frees too little, delete keys, or raise --quota-backend-bytes")
-    databases = [status.etcd for status in facts.now.statuses if status.etcd is not None]
-    is_defragmenting_enough = all(0 < one.in_use_bytes <= QUOTA_SHARE_MAX * (one.quota_bytes or 0) for one in databases)
-    if is_full and is_defragmenting_enough:
+    compact = _full_compaction(facts)
+    if is_full and _is_defragmenting_enough(facts):
         return Advice(shrink, "to free more space, first run", compact)
     return Advice(compact, "then", Command("defragment"), "then", Command("alarm clear"))
+
+
+def _full_compaction(facts: DoctorInput) -> Command:
+    """Return a compaction up to the latest revision. That is safe, because it keeps the latest value of every key."""
+    source = facts.now.leader or next(iter(facts.now.statuses), None)
+    revision = source.etcd.revision if source and source.etcd else 0
+    return Command("compact", upto=revision or Placeholder("REVISION"))
+
+
+def _is_defragmenting_enough(facts: DoctorInput) -> bool:
+    """Return whether every database would be well below its quota without its unused space."""
+    databases = [status.etcd for status in facts.now.statuses if status.etcd is not None]
+    return all(0 < database.in_use_bytes <= QUOTA_SHARE_MAX * (database.quota_bytes or 0) for database in databases)
 
 
 def _to_agree(facts: DoctorInput) -> Advice:
@@ -100,7 +125,9 @@ def _to_agree(facts: DoctorInput) -> Advice:
         return Advice(*removals, rebuild if removals else rebuild.automatic())
     if facts.now.down:
         return Advice(f"the hashes of {node_list(confirmed)} are equal, so first start or remove the silent members")
-    return Advice(_COMPARE) if facts.etcd.hashes_error else Advice("all voters have equal hashes", Command("alarm clear"))
+    if facts.etcd.hashes_error:
+        return Advice(_COMPARE)
+    return Advice("all voters have equal hashes", Command("alarm clear"))
 
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -136,11 +163,12 @@ def _revision(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _peer_urls(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report wrong or closed peer URLs. A closed URL alone is only a remark, as a firewall may block raftctl."""
-    own = facts.etcd.own_options
+    manifest_options = facts.etcd.own_options
     for status in facts.now.statuses:
         if status.etcd is None or (peer := facts.etcd.peer_urls.get(status.node_id)) is None:
             continue
-        in_manifest = own.get("initial-advertise-peer-urls") if own.get("name") == status.etcd.name else None
+        runs_on_this_machine = manifest_options.get("name") == status.etcd.name
+        in_manifest = manifest_options.get("initial-advertise-peer-urls") if runs_on_this_machine else None
         fix = _to_correct_peer_url(facts, status, in_manifest)
         if (diagnosis := _judge_peer_url(status, peer, in_manifest, fix)) is not None:
             yield diagnosis
@@ -175,9 +203,12 @@ def _judge_peer_url(status: NodeStatus, peer: PeerUrl, in_manifest: str | None, 
 
 def _first_member(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report a manifest that still starts a new cluster of one member, although the cluster has grown."""
-    own = facts.etcd.own_options
-    is_first = own.get("initial-cluster-state") != "existing" and "," not in own.get("initial-cluster", "")
-    if own and is_first and len(facts.now.membership.nodes) > 1:
+    manifest_options = facts.etcd.own_options
+    if not manifest_options:
+        return
+    starts_new_cluster = manifest_options.get("initial-cluster-state") != "existing"
+    names_one_member = "," not in manifest_options.get("initial-cluster", "")
+    if starts_new_cluster and names_one_member and len(facts.now.membership.nodes) > 1:
         evidence = "if the member of this machine loses its data, its manifest starts an empty cluster of its own"
         fix = "add --initial-cluster-state=existing to the manifest (the kubelet then restarts the member)"
         yield Diagnosis(Severity.INFO, evidence, fix)
@@ -258,29 +289,38 @@ def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report certificates that members present and that are due for renewal."""
-    for one in facts.etcd.certificates:
-        if one.use not in {"server", "peer"} or not one.not_after:
+    for certificate in facts.etcd.certificates:
+        if certificate.use not in {"server", "peer"} or not certificate.not_after:
             continue
-        ends_at = seconds(one.not_after)
-        due_at = min(renewal_due(seconds(one.not_before), ends_at), ends_at - _LAST_DAY_S)
+        ends_at = seconds(certificate.not_after)
+        due_at = min(renewal_due(seconds(certificate.not_before), ends_at), ends_at - _LAST_DAY_S)
         if due_at < time.time():
-            option = "--peer-cert-file" if one.use == "peer" else "--cert-file"
-            fix = Advice(f"replace its {option} and key (etcd needs no restart)")
-            if one.issuer == "CN=etcd-ca":
-                renew = OtherCommand("kubeadm certs renew", f"etcd-{one.use}")
-                fix = Advice("on its machine", renew, "then", OtherCommand("kubeadm certs check-expiration"))
-            yield expiring(f"the {one.use} certificate at {one.where}", ends_at, fix, one.node)
+            what = f"the {certificate.use} certificate at {certificate.where}"
+            yield expiring(what, ends_at, _to_renew(certificate), certificate.node)
+
+
+def _to_renew(certificate: CertificateInUse) -> Advice:
+    is_of_kubeadm = certificate.issuer == "CN=etcd-ca"
+    if is_of_kubeadm:
+        renew = OtherCommand("kubeadm certs renew", f"etcd-{certificate.use}")
+        return Advice("on its machine", renew, "then", OtherCommand("kubeadm certs check-expiration"))
+    option = "--peer-cert-file" if certificate.use == "peer" else "--cert-file"
+    return Advice(f"replace its {option} and key (etcd needs no restart)")
 
 
 def _disks(facts: DoctorInput) -> Iterator[Diagnosis]:
     fix = "give etcd a fast disk that nothing else writes to"
-    for field, what, advised_s, alert_s in _DISK_LIMITS:
-        times = {node: getattr(one, field) or 0.0 for node, one in facts.etcd.metrics.items()}
-        if slow := [node for node, time_s in times.items() if time_s > advised_s]:
-            worst_s = max(times.values())
-            limits = f"etcd advises under {advised_s * 1000:g} ms, and alerts at {alert_s * 1000:g} ms"
-            evidence = f"the 99th percentile of {what} is up to {human_ms(1000 * worst_s)} on {node_list(slow)}; {limits}"
-            yield Diagnosis(Severity.WARN if worst_s > alert_s else Severity.INFO, evidence, fix)
+    for limit in _DISK_LIMITS:
+        times_s = {node: getattr(metrics, limit.field) or 0.0 for node, metrics in facts.etcd.metrics.items()}
+        slow_nodes = [node for node, time_s in times_s.items() if time_s > limit.advised_s]
+        if not slow_nodes:
+            continue
+        worst_s = max(times_s.values())
+        measured = (
+            f"the 99th percentile of {limit.operations} is up to {human_ms(1000 * worst_s)} on {node_list(slow_nodes)}"
+        )
+        limits = f"etcd advises under {limit.advised_s * 1000:g} ms, and alerts at {limit.alert_s * 1000:g} ms"
+        yield Diagnosis(Severity.WARN if worst_s > limit.alert_s else Severity.INFO, f"{measured}; {limits}", fix)
 
 
 def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -289,18 +329,24 @@ def _elections(facts: DoctorInput) -> Iterator[Diagnosis]:
     Each member counts the changes since its own start. Of the members that have counted too many, the one
     with the shortest uptime is quoted, because its count is the most recent.
     """
-    most, period_s = _LEADER_CHANGES_ALERT
-    often = []
-    for one in facts.etcd.metrics.values():
-        if one.uptime_s and one.leader_changes:
-            periods = max(1.0, one.uptime_s / period_s)
-            if one.leader_changes >= most * periods:
-                often.append((one.uptime_s, one.leader_changes))
-    if often:
-        up_s, changes = min(often)
-        evidence = f"the leader changed {changes} times in {human_seconds(up_s)}; etcd alerts at {most} in 15 minutes"
-        causes = "unless these changes were planned, look for a slow disk, a lack of CPU time or lost packets"
-        yield Diagnosis(Severity.WARN, evidence, Advice(causes, "to see each change", Command("watch")))
+    uptimes_and_changes = [
+        (metrics.uptime_s, metrics.leader_changes)
+        for metrics in facts.etcd.metrics.values()
+        if metrics.uptime_s and metrics.leader_changes and _are_too_many(metrics.leader_changes, metrics.uptime_s)
+    ]
+    if not uptimes_and_changes:
+        return
+    uptime_s, changes = min(uptimes_and_changes)
+    measured = f"the leader changed {changes} times in {human_seconds(uptime_s)}"
+    evidence = f"{measured}; etcd alerts at {_ALERT_LEADER_CHANGES} in 15 minutes"
+    causes = "unless these changes were planned, look for a slow disk, a lack of CPU time or lost packets"
+    yield Diagnosis(Severity.WARN, evidence, Advice(causes, "to see each change", Command("watch")))
+
+
+def _are_too_many(leader_changes: float, uptime_s: float) -> bool:
+    """Return whether leader changes reach the rate of etcd's alert. An uptime counts as at least one period."""
+    periods = max(1.0, uptime_s / _ALERT_PERIOD_S)
+    return leader_changes >= _ALERT_LEADER_CHANGES * periods
 
 
 def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -308,12 +354,15 @@ def _members(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in membership.learners:
         fix = Advice("once it has caught up", Command("member promote", node), "or", Command("member remove", node))
         yield Diagnosis(Severity.INFO, "is a learner, so it does not vote", fix, node=node)
-    places = Counter(address.raft for address in membership.nodes.values())
-    for place in [place for place, count in places.items() if count > 1]:
-        twice = [node for node, address in membership.nodes.items() if address.raft == place]
-        fix = Advice("remove the one that does not answer", Command("member remove", N))
-        evidence = f"{node_list(twice, 'has', 'have')} the same peer URL {place}"
-        yield Diagnosis(Severity.WARN, evidence, fix)
+
+    nodes_by_peer_url: dict[str, list[int]] = {}
+    for node, address in membership.nodes.items():
+        nodes_by_peer_url.setdefault(address.raft, []).append(node)
+    for peer_url, nodes in nodes_by_peer_url.items():
+        if len(nodes) > 1:
+            fix = Advice("remove the one that does not answer", Command("member remove", N))
+            evidence = f"{node_list(nodes, 'has', 'have')} the same peer URL {peer_url}"
+            yield Diagnosis(Severity.WARN, evidence, fix)
 
 
 RULES: Final[Mapping[str, Rule]] = {

@@ -56,21 +56,24 @@ def removal_rules(observed: Observation, target: int) -> list[Finding]:
 def addition_rules(observed: Observation, target: int) -> list[Finding]:
     """Return the rules that etcd will accept a successor, which must hold before `target` is removed."""
     membership = observed.membership
-    places = [address.raft for address in membership.nodes.values()]
-    twice = sorted({place for place in places if places.count(place) > 1})
-    measured = f"learners: {listed(membership.learners)}; duplicate peer URLs: {listed(twice)}"
+    peer_urls = [address.raft for address in membership.nodes.values()]
+    duplicates = sorted({url for url in peer_urls if peer_urls.count(url) > 1})
+    measured = f"learners: {listed(membership.learners)}; duplicate peer URLs: {listed(duplicates)}"
     wanted = "there is no learner, and no two members share a peer URL"
     hint = Advice("to see what to promote or remove", Command("doctor"))
-    settled = finding("members-settled", not membership.learners and not twice, measured, wanted, hint=hint)
+    settled = finding("members-settled", not membership.learners and not duplicates, measured, wanted, hint=hint)
     return [settled, _can_add(observed, target)]
 
 
 def _can_add(observed: Observation, target: int) -> Finding:
-    """Return the rule that no absent voter prevents an addition. Any other member may lead by then, so all versions count."""
+    """Return the rule that no absent voter prevents an addition.
+
+    Some versions of etcd add no member while a voter is down. Any other member may lead by the time of the addition,
+    so none of them may run such a version.
+    """
     down = [node for node in observed.membership.voters if node != target and not observed.is_up(node)]
-    strict_versions = [
-        one.version for one in observed.of_members if one.node_id != target and not adds_while_voter_is_down(one)
-    ]
+    others = [status for status in observed.of_members if status.node_id != target]
+    strict_versions = [status.version for status in others if not adds_while_voter_is_down(status)]
     wanted = "every other voter is up, or etcd is at least 3.5.30 or 3.6.11"
     # Without a quorum, other rules refuse the run and give the advice.
     is_blocked = bool(down) and bool(strict_versions) and observed.quorum.reached
@@ -91,11 +94,12 @@ def data_agrees(digests: Digests, threshold: str, *, overridable: bool = False) 
     """
     hashes = {reply.digest for reply in digests.values() if isinstance(reply, DigestReply)}
     missing = [f"node {node} ({reply.message})" for node, reply in digests.items() if isinstance(reply, CtlError)]
-    hint = Command("verify digest")
-    do_differ = len(hashes) > 1
-    if not do_differ and (missing or not hashes):
+    compare = Command("verify digest")
+    advice = Advice(compare, IF_ALL_CORRUPT)
+    if len(hashes) > 1:
+        measured = f"{len(hashes)} different hashes"
+        return finding("data-agrees", False, measured, threshold, hint=advice, overridable=overridable)
+    if missing or not hashes:
         why = f"no hash was received from {listed(missing) if missing else 'any member'}"
-        return unknown("data-agrees", why, threshold, hint=hint, overridable=overridable)
-    measured = f"{len(hashes)} different hashes" if do_differ else "equal hashes"
-    advice = Advice(hint, IF_ALL_CORRUPT)
-    return finding("data-agrees", not do_differ, measured, threshold, hint=advice, overridable=overridable)
+        return unknown("data-agrees", why, threshold, hint=compare, overridable=overridable)
+    return finding("data-agrees", True, "equal hashes", threshold, hint=advice, overridable=overridable)
