@@ -12,7 +12,7 @@ import ssl
 import weakref
 from collections.abc import AsyncGenerator, Mapping
 from contextvars import ContextVar
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -24,9 +24,23 @@ from raft_engine.recipes.connections import KEEP_ALIVE_S, RAFT_HEADERS, SEND_BYT
 CLOSE_AFTER_S: Final = 5.0
 """How long the connections of a client stay open after the client was garbage-collected."""
 _TAKEN: Final[ContextVar[list[asyncio.Transport]]] = ContextVar("taken")
-"""The connections that the connector has taken for this task's request, which aborts those that are closing."""
-_Sessions = dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, object]]
-"""Each loop's session, and its generator from `_session_of_loop`. Dropping the generator closes the connections."""
+"""The connections that were used for this task's request. `_Connector.connect` fills the list, and
+`AwaitedPool.request` ends by aborting those that are closing.
+"""
+
+
+class _LoopSession(NamedTuple):
+    """The session of one event loop.
+
+    Attributes:
+        generator: The generator from `_session_of_loop`. Dropping it closes the connections.
+    """
+
+    session: aiohttp.ClientSession
+    generator: object
+
+
+_Sessions = dict[asyncio.AbstractEventLoop, _LoopSession]
 
 
 class AwaitedPool:
@@ -77,14 +91,18 @@ class AwaitedPool:
 
     async def _session(self) -> aiohttp.ClientSession:
         loop = asyncio.get_running_loop()
-        if loop not in self._sessions or self._sessions[loop][0].closed:
-            for earlier, (session, _) in self._sessions.copy().items():
-                if earlier.is_closed():
-                    session.detach()
-                    self._sessions.pop(earlier, None)
+        if loop not in self._sessions or self._sessions[loop].session.closed:
+            self._forget_closed_loops()
             generator = _session_of_loop(self._tls)
-            self._sessions[loop] = await anext(generator), generator
-        return self._sessions[loop][0]
+            session = await anext(generator)
+            self._sessions[loop] = _LoopSession(session, generator)
+        return self._sessions[loop].session
+
+    def _forget_closed_loops(self) -> None:
+        for loop, (session, _) in self._sessions.copy().items():
+            if loop.is_closed():
+                session.detach()
+                self._sessions.pop(loop, None)
 
 
 async def _session_of_loop(tls: ssl.SSLContext) -> AsyncGenerator[aiohttp.ClientSession, None]:
@@ -140,7 +158,7 @@ class _Connector(aiohttp.TCPConnector):
         super().__init__(ssl=tls, limit=0, keepalive_timeout=KEEP_ALIVE_S, resolver=_Resolver(), use_dns_cache=False)
         self.generation = 0
         """Connections of earlier generations are not used again."""
-        self._used: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
+        self._generation_of: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
         """The generation in which each connection was first used."""
 
     async def connect(self, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
@@ -154,12 +172,15 @@ class _Connector(aiohttp.TCPConnector):
             connection = await super().connect(*args, **kwargs)
             if (transport := connection.transport) is not None:
                 _TAKEN.get().append(transport)
-            if (generation := self._used.get(connection.protocol)) is None:
-                self._used[connection.protocol] = self.generation
+            generation = self._generation_of.get(connection.protocol)
+            is_new = generation is None
+            if is_new:
+                self._generation_of[connection.protocol] = self.generation
                 return connection
             if transport is not None and generation == self.generation:
-                kept = transport.get_extra_info("socket")
-                if kept is not None and kept.fileno() >= 0 and not connections.is_readable(kept.fileno()):
+                kept_socket = transport.get_extra_info("socket")
+                is_open = kept_socket is not None and kept_socket.fileno() >= 0
+                if is_open and not connections.is_readable(kept_socket.fileno()):
                     return connection
             connection.close()
 

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from threading import get_ident
 from types import GenericAlias
-from typing import Any, Concatenate, Final, Generic, Protocol, Self, cast, get_type_hints, overload
+from typing import Any, Concatenate, Final, Generic, Protocol, Self, get_type_hints, overload
 
 import msgspec
 
@@ -153,20 +153,15 @@ class Method(Generic[P, R]):
         self._is_named = False
         self.is_built_in = method.__module__.startswith("raft_engine.")
         self.signature = inspect.signature(method)
-        kinds = {parameter.kind for parameter in self.signature.parameters.values()}
-        self.takes_names = kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
+        parameter_kinds = {parameter.kind for parameter in self.signature.parameters.values()}
+        self.takes_names = parameter_kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
         """Whether all arguments can be passed by name, which is much faster."""
-        parameters = [*self.signature.parameters.values()][1:]
+        parameters = [*self.signature.parameters.values()][1:]  # without `self`
         self.parameters = frozenset(parameter.name for parameter in parameters)
-        is_simple = kinds == {inspect.Parameter.POSITIONAL_OR_KEYWORD}
-        self._by_position = [parameter.name for parameter in parameters] if is_simple else []
+        are_all_ordinary = parameter_kinds == {inspect.Parameter.POSITIONAL_OR_KEYWORD}
+        self._by_position = [parameter.name for parameter in parameters] if are_all_ordinary else []
         """The names of the parameters in order, or none if only `Signature.bind` can match the arguments."""
-        variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-        self.required = frozenset(
-            parameter.name
-            for parameter in parameters
-            if parameter.default is parameter.empty and parameter.kind not in variable
-        )
+        self.required = frozenset(parameter.name for parameter in parameters if _is_required(parameter))
         self.mutable_defaults = {
             parameter.name: parameter.default
             for parameter in parameters
@@ -195,12 +190,14 @@ class Method(Generic[P, R]):
             return {}
 
     def __set_name__(self, owner: type, name: str) -> None:
-        # A second name for the same method, as in `alias = method`, gets a copy of its own.
-        named = copy.copy(self) if self._is_named and name != self.name else self
-        named.name = name
-        named._is_named = True  # noqa: SLF001 (of this class)
-        if named is not self:
-            setattr(owner, name, named)
+        if self._is_named and name != self.name:
+            # A second name for the same method, as in `alias = method`, gets a copy of its own.
+            alias = copy.copy(self)
+            alias.name = name
+            setattr(owner, name, alias)
+        else:
+            self.name = name
+            self._is_named = True
 
     def __call__(self, machine: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Carry out a call of the form `Base.name(self, ...)`."""
@@ -310,25 +307,31 @@ class Method(Generic[P, R]):
         name = reply.error
         text = reply.text
         module, _, path = reply.origin.partition(":")
-        original = _loaded_object(module, path)
-        if original is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
+        loaded_type = _loaded_object(module, path)
+        if loaded_type is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
             return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))
-        kind = self._exception_class(name, original, has_module=bool(module))
+        kind = self._exception_class(name, loaded_type, has_module=bool(module))
         if kind is not None:
             with contextlib.suppress(Exception):  # some classes need more than a text, such as `ExceptionGroup`
                 return _error_of(kind, text)
         return RuntimeError(text if name in text else f"{name}: {text}")
 
-    def _exception_class(self, name: str, original: object, *, has_module: bool) -> type[Exception] | None:
-        """Return `original` if it is an exception class, otherwise an exception class called `name`, or None."""
+    def _exception_class(self, name: str, loaded_type: object, *, has_module: bool) -> type[Exception] | None:
+        """Return `loaded_type` if it is an exception class, otherwise an exception class called `name`, or None."""
         namespaces = [inspect.unwrap(self.method).__globals__]
         if not has_module:
             namespaces += [vars(builtins), vars(errors), globals()]
-        candidates = [original] + [namespace.get(name) for namespace in namespaces]
+        candidates = [loaded_type] + [namespace.get(name) for namespace in namespaces]
         for kind in candidates:
             if isinstance(kind, type) and issubclass(kind, Exception):
                 return kind
         return None
+
+
+def _is_required(parameter: inspect.Parameter) -> bool:
+    """Return whether a parameter has no default, and is neither `*args` nor `**kwargs`."""
+    is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    return parameter.default is parameter.empty and not is_variadic
 
 
 def _loaded_object(module: str, path: str) -> Any:
@@ -354,7 +357,8 @@ def _error_of(kind: type[Exception], text: str) -> Exception:
         return kind(text)
     with contextlib.suppress(Exception):
         error = kind(text)
-        if str(error) == (repr(text) if isinstance(error, KeyError) else text):
+        expected_text = repr(text) if isinstance(error, KeyError) else text  # `str` of a `KeyError` adds quotes
+        if str(error) == expected_text:
             return error
     return _error_of_subclass(kind, text)
 
@@ -364,16 +368,26 @@ def _error_of_subclass(kind: type[Exception], text: str) -> Exception:
 
     Pickle cannot find that subclass by its name, so the exception is pickled as a call of `_error_of`.
     """
-    base_methods = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
     identity = {"__module__": kind.__module__, "__reduce__": lambda _self: (_error_of, (kind, text))}
     if kind.__module__.startswith("pydantic_core") and hasattr(kind, "from_exception_data"):
-        # This class has no constructor. Programs of 0.4.0 catch its errors as `RuntimeError`.
-        with_runtime_error: Any = type(kind.__name__, (kind, RuntimeError), identity | {"__str__": lambda _self: text})
-        return cast(
-            "Exception", with_runtime_error.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}])
-        )
+        return _pydantic_error(kind, text, identity)
+    base_methods = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
     subclass: type[Exception] = type(kind.__name__, (kind,), base_methods | identity)
     return subclass(text)
+
+
+def _pydantic_error(kind: type[Exception], text: str, identity: dict[str, Any]) -> Exception:
+    """Return an exception of a new subclass of pydantic's `kind`, which has a factory instead of a constructor.
+
+    The subclass also derives from `RuntimeError`, because programs of 0.4.0 catch these errors as that.
+
+    Args:
+        identity: The subclass's `__module__` and `__reduce__`.
+    """
+    attributes = identity | {"__str__": lambda _self: text}
+    subclass: Any = type(kind.__name__, (kind, RuntimeError), attributes)
+    error: Exception = subclass.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}])
+    return error
 
 
 class Query(Method[P, R]):
@@ -402,7 +416,8 @@ class Command(Method[P, R]):
                 None if the result was not stored.
         """
         if isinstance(kept, str):
-            name = kept.rpartition(":")[2].rpartition(".")[2]
+            qualified_name = kept.rpartition(":")[2]
+            name = qualified_name.rpartition(".")[2]
             reply = Reply(
                 error=name,
                 text=f"{self.name} raised {name}; the text is lost, because the call was retried",
@@ -416,13 +431,8 @@ class Command(Method[P, R]):
 
 
 def failure_of(error: BaseException) -> Failure | None:
-    """Return the result of a command that raised `error`, or None if the error is a fault of this node.
-
-    A fault of this node is an `OSError` with an errno, a `MemoryError` or a `KeyboardInterrupt` that no
-    `raise` statement has raised. The other nodes would not have that error.
-    """
-    is_from_system = isinstance(error, OSError) and error.errno is not None
-    if (is_from_system or isinstance(error, MemoryError | KeyboardInterrupt)) and not _is_from_raise(error):
+    """Return the result of a command that raised `error`, or None if the error is a fault of this node."""
+    if _is_fault_of_node(error):
         return None
     if isinstance(error, Exception):
         return Failure(error)
@@ -431,12 +441,26 @@ def failure_of(error: BaseException) -> Failure | None:
     return Failure(harmless)
 
 
+def _is_fault_of_node(error: BaseException) -> bool:
+    """Return whether an error comes from this node's system, so that the other nodes would not have it.
+
+    The system raises an `OSError` with an errno, a `MemoryError` or a `KeyboardInterrupt`. If a `raise`
+    statement has raised one of these, it counts as the command's own error.
+    """
+    has_errno = isinstance(error, OSError) and error.errno is not None
+    may_be_from_system = has_errno or isinstance(error, MemoryError | KeyboardInterrupt)
+    return may_be_from_system and not _is_from_raise(error)
+
+
 def _is_from_raise(error: BaseException) -> bool:
     """Return whether the innermost frame of the error's traceback was at a `raise` statement."""
-    last = error.__traceback__
-    while last is not None and last.tb_next is not None:
-        last = last.tb_next
-    return last is not None and last.tb_frame.f_code.co_code[last.tb_lasti] == dis.opmap["RAISE_VARARGS"]
+    traceback = error.__traceback__
+    if traceback is None:
+        return False
+    while traceback.tb_next is not None:
+        traceback = traceback.tb_next
+    opcode = traceback.tb_frame.f_code.co_code[traceback.tb_lasti]
+    return opcode == dis.opmap["RAISE_VARARGS"]
 
 
 def as_reply(outcome: Reply | Failure) -> Reply:

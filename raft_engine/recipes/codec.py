@@ -168,13 +168,14 @@ class Neutral:
 
     def problem(self, program: Program, *, is_command: bool) -> str:
         """Return why a program cannot carry out the call exactly, or an empty string."""
-        signature = (program.commands if is_command else program.queries).get(self._name)
+        signatures = program.commands if is_command else program.queries
+        signature = signatures.get(self._name)
         if signature is None:
             return f"{self._state.owner} has no {'command' if is_command else 'query'} {self._name!r:.100}"
         check = Check(program, functools.partial(self._state.programs.name_in, program))
         try:
             return check.problem(self._name, signature, self.arguments, self.objects)
-        except Exception as error:  # a token has parts of the wrong kind
+        except Exception as error:  # an encoded object has parts of the wrong kind
             raise Rejected(f"the arguments of {self._name} cannot be read: {error!r:.200}") from error
 
 
@@ -192,7 +193,9 @@ class Codec:
 
         A client has no state, so it learns this from the results of its commands.
         """
-        return not self.state.keeps_plain_calls if self.state.versions else self._got_exact
+        if self.state.versions:
+            return not self.state.keeps_plain_calls
+        return self._got_exact
 
     @functools.cached_property
     def _named(self) -> _Listed:
@@ -223,11 +226,12 @@ class Codec:
         if all(type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()):
             return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]), program=form)
         writer = Writer(self._named, Purpose.CALL)
-        values = []
+        kept_alive = []  # the writer knows objects by their addresses, so they must live until `finish`
         for name, value in arguments.items():
             try:
-                values.append(value if is_typed else conformed(value, types.get(name, Any), Role.ARGUMENT))
-                writer.write(values[-1])
+                typed_value = value if is_typed else conformed(value, types.get(name, Any), Role.ARGUMENT)
+                kept_alive.append(typed_value)
+                writer.write(typed_value)
             except msgspec.ValidationError as error:
                 raise Rejected(f"{name} of {method.name}: {error}") from None
             except RecursionError:
@@ -248,7 +252,8 @@ class Codec:
         reader = Reader(self.state.names, renamed=self.state.renamed)
         arguments = dict(zip(call.parameters, reader.read([call.values]), strict=True))
         if reader.foreign:
-            raise ValueError(reader.foreign[0][1])
+            _, reason = reader.foreign[0]
+            raise ValueError(reason)
         return arguments
 
     def encode_result(self, result: object, *, by_columns: bool = False) -> bytes:
@@ -271,9 +276,10 @@ class Codec:
             is_own: Whether this process computed the result. If so, the result of a command is not
                 converted to its annotation.
         """
+        is_exact = data.startswith(EXACT_MARK)
         if isinstance(method, Command) and not self._got_exact:
-            self._got_exact = data.startswith(EXACT_MARK)
-        if not data.startswith(EXACT_MARK):
+            self._got_exact = is_exact
+        if not is_exact:
             return method.decode_plain_result(data)
         frames = data[len(EXACT_MARK) :]
         (result,) = scalars_in(frames) or self._read_result(method, frames)
@@ -300,17 +306,20 @@ class Codec:
         if not reader.has_columns:
             return values
         is_known = [self.state.names.find(shape.name) is not None for shape in reader.shapes if shape.name]
-        if any(is_known) and not all(is_known):
-            # This process has only some of the classes. `renamed` depends on the order in which the
-            # classes appear, and columns change that order. So encode the result by rows, and read that.
-            (result,) = ColumnReader(_NO_CLASSES).read([data])
-            return self._read_result(method, self.encode_result(result)[len(EXACT_MARK) :])
-        return values
+        if all(is_known) or not any(is_known):
+            return values
+        # This process has only some of the classes. `renamed` depends on the order in which the
+        # classes appear, and columns change that order. So encode the result by rows, and read that.
+        (without_classes,) = ColumnReader(_NO_CLASSES).read([data])
+        by_rows = self.encode_result(without_classes)[len(EXACT_MARK) :]
+        return self._read_result(method, by_rows)
 
 
 def _is_flat(result: Any) -> bool:
     """Return whether a result is a scalar, or a list or tuple of scalars. No built-in query converts such a result."""
-    return SCALARS.issuperset(map(type, result)) if type(result) in (list, tuple) else type(result) in SCALARS
+    if type(result) in (list, tuple):
+        return SCALARS.issuperset(map(type, result))
+    return type(result) in SCALARS
 
 
 def _written(writer: Writer, result: object) -> bytes:
@@ -349,9 +358,10 @@ class Request:
             if not self._may_be_plain(error):
                 raise
             self.data = self.plain()
-        if not (codec.has_exact_calls or SCALARS.issuperset(map(type, arguments.values()))):
-            # The plain form may be needed later. `plain` caches it now, because the caller may
-            # change a mutable argument before it awaits the call.
+        may_need_plain = not codec.has_exact_calls
+        if may_need_plain and not SCALARS.issuperset(map(type, arguments.values())):
+            # The caller may change a mutable argument before it awaits the call, so let `plain`
+            # cache the plain form now.
             with suppress(Exception):
                 self.plain()
 
@@ -366,7 +376,7 @@ class Request:
             if self._codec.has_exact_calls is False:
                 return True
             if isinstance(error, TypeError):
-                self.method.checked(decode_call(data).arguments, len(data))
+                self.method.checked(decode_call(data).arguments, len(data))  # raises if the arguments do not fit
                 warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
                 return True
         return False
@@ -383,8 +393,10 @@ class Request:
             raise NotYetSupported(problem)
         if not self._codec.has_plain_name(method):
             raise NotYetSupported(f"{problem}, or functools.wraps in its decorator")
+        if self._plain:
+            return self._plain
         try:
-            self._plain = self._plain or encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
+            self._plain = encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
         except (TypeError, OverflowError, UnicodeError, RecursionError) as error:
             if isinstance(error, UnicodeError) and not self._codec.has_exact_calls:
                 raise

@@ -75,6 +75,7 @@ _FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "session_expired": SessionExpired,
 }
 """The refusals that every member would give, so that trying another member is pointless."""
+_FINAL_ERRORS: Final = tuple(_FINAL_ANSWERS.values())
 _LASTING: Final = (AccessDenied, ConfigError, TransportError)
 """The errors that a retry at the same URL cannot cure."""
 _CA_HINT: Final = "ca_file must name the cluster's CA"
@@ -139,7 +140,8 @@ class Access(msgspec.Struct, frozen=True):
         if token is None:
             return headers
         token = token.strip()
-        if not (token and token.isascii() and token.isprintable()) or " " in token:
+        is_one_word = bool(token) and " " not in token
+        if not (is_one_word and token.isascii() and token.isprintable()):
             raise ConfigError(
                 f"{self.token_file or 'token'} must hold one token, in the form that `raftctl token create` prints"
             )
@@ -152,8 +154,8 @@ class Access(msgspec.Struct, frozen=True):
             ConfigError: The certificate, key or CA file cannot be used.
         """
         try:
-            own = read_credentials(self.cert_file, self.key_file, self.ca_file)
-            return own, client_context(own)
+            credentials = read_credentials(self.cert_file, self.key_file, self.ca_file)
+            return credentials, client_context(credentials)
         except TlsFileError as error:
             raise ConfigError(f"{error}; {error.hint}") from error
 
@@ -186,6 +188,7 @@ def checked_urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[st
 
 
 def _scheme_and_host(url: str) -> tuple[str, str | None]:
+    """Return the scheme and the host of a URL, or "" and None if the URL or its port is invalid."""
     with contextlib.suppress(ValueError):
         parts = urlsplit(url)
         if parts.port != 0 and url.isprintable() and " " not in url:
@@ -254,7 +257,9 @@ class Endpoints:
         """Return how many requests reach every member, with `move_on` between them."""
         if len(self._urls) == 1:
             return BALANCED_REQUESTS
-        return len(self._urls) + (self._leader.url is not None)
+        if self._leader.url is not None:
+            return len(self._urls) + 1  # the first request goes to the leader, and the list follows
+        return len(self._urls)
 
     def move_on(self) -> None:
         """Send the next request to another member."""
@@ -297,36 +302,37 @@ class Endpoints:
             RaftError: Any other error is final.
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
-        at = self._at
-        current_url = self._urls[at]
+        start_position = self._at
+        current_url = self._urls[start_position]
         is_idle_poll = watch_s and self._is_idle
         leader_url = self._leader.url if to_leader and not is_idle_poll else None
         url = leader_url or current_url
-        if watch_s > LEADER_WATCH_S and url != current_url:
+        is_detour_to_leader = url != current_url
+        if is_detour_to_leader and watch_s > LEADER_WATCH_S:
             watch_s = LEADER_WATCH_S
             body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
         self._failed.pop(url, None)
         limit_s = max(limit_s, 0.05)
         try:
-            response = None  # stays None unless the member accepts the exact form
-            tries_exact = plain is not None and time.monotonic() >= self._plain_until.get((url, path), 0)
-            if tries_exact:
-                exact = body | {"version": PLAIN_VERSION + 1}
-                response = await self._send(link, url, path, exact, limit_s, watch_s)
+            if plain is None:  # the body has only one form
+                response = await self._send(link, url, path, body, limit_s, watch_s)
+            elif time.monotonic() < self._plain_until.get((url, path), 0):
+                response = await self._send(link, url, path, body | {"data": plain()}, limit_s, watch_s)
+            else:
+                exact_body = body | {"version": PLAIN_VERSION + 1}
+                response = await self._send(link, url, path, exact_body, limit_s, watch_s)
                 while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
-                    response = await self._send(link, url, path, exact, min(limit_s, left_s), watch_s)
-                if response.status == 400 and _problem(response).code == "malformed":
+                    response = await self._send(link, url, path, exact_body, min(limit_s, left_s), watch_s)
+                is_exact_refused = response.status == 400 and _problem(response).code == "malformed"
+                if is_exact_refused:
                     self._plain_until[url, path] = time.monotonic() + PLAIN_S
-                    response = None
-            if response is None:
-                plain_body = body if plain is None else body | {"data": plain()}
-                response = await self._send(link, url, path, plain_body, limit_s, watch_s)
+                    response = await self._send(link, url, path, body | {"data": plain()}, limit_s, watch_s)
             reply = self._reply(url, response)
-        except (*_FINAL_ANSWERS.values(),):
+        except _FINAL_ERRORS:
             self._failed = {}
             raise
         except RaftError as error:
-            self._leave(link, url, at, error)
+            self._avoid(link, url, start_position, error)
             self._raise_if_refused()
             if isinstance(error, _LASTING):  # another member may accept this client, so let the caller retry
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
@@ -338,13 +344,18 @@ class Endpoints:
         self._leader.notice(url, response, lambda other: self._status(link, other))
         return reply
 
-    def _leave(self, link: _Link, url: str, at: int, error: RaftError) -> None:
-        """Avoid a URL that has failed. `at` is the position in the URLs at which the request began."""
+    def _avoid(self, link: _Link, url: str, start_position: int, error: RaftError) -> None:
+        """Direct the next requests away from a URL that has failed, and note why it failed.
+
+        Args:
+            start_position: The position of the current URL when the request began. Counting from there
+                lets concurrent requests that fail together advance the position only once.
+        """
         failure = error.__cause__
         timed_out = isinstance(failure, NoResponseError) and isinstance(failure.__cause__, TimeoutError)
         self._leader.leave(url, hangs=timed_out)
-        if url == self._urls[at]:
-            self._at = (at + 1) % len(self._urls)
+        if url == self._urls[start_position]:
+            self._at = (start_position + 1) % len(self._urls)
         if link.stamps != self._access.stamps():  # a token or certificate was renewed
             self._link = None
             self._failed = {}
@@ -363,7 +374,9 @@ class Endpoints:
         """Raise the members' error if most members refuse this client and the others are unreachable."""
         failed = self._failed.copy()
         refusals = [error for error in failed.values() if error is not None]
-        if len(failed) == len(self._urls) and 2 * len(refusals) > len(failed):
+        have_all_failed = len(failed) == len(self._urls)
+        do_most_refuse = 2 * len(refusals) > len(failed)
+        if have_all_failed and do_most_refuse:
             self._failed = {}
             raise refusals[0] from None
 
@@ -374,15 +387,17 @@ class Endpoints:
         loop = None if self._style is BLOCKING else asyncio.get_running_loop()
 
         async def request(target: str, content: object) -> Response:
-            silent_s = limit_s + (REPLY_S if self.last_failure else REPLY_S * self._scale)
-            reply_s = silent_s + watch_s
-            connect_s = min(silent_s, CONNECT_S)
+            margin_s = REPLY_S if self.last_failure else REPLY_S * self._scale
+            patience_s = limit_s + margin_s
+            reply_s = patience_s + watch_s
+            connect_s = min(patience_s, CONNECT_S)
             target += f"?wait={int(limit_s * 1000)}ms"
             return await link.pool.request(
                 url, target, self._headers(link), msgspec.json.encode(content), connect_s, reply_s
             )
 
         async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[Response | None]:
+            """Return the response to each call of a batch, or None for each if the batch is refused."""
             if len(bodies) == 1:
                 return [await request(path, bodies[0])]
             response = await request(f"{path}/batch", {"calls": bodies})
@@ -406,11 +421,7 @@ class Endpoints:
     def _unanswered(self, link: _Link, url: str, error: Exception) -> RaftError:
         """Note that a request got no response, and return the error that says whether it may have been carried out."""
         if (refusal := _tls_refusal(error)) is not None:
-            why = explain(refusal, url, own=link.credentials, host=urlsplit(url).hostname or "")
-            hint = why.hint
-            if not hint or why.reason in {"unknown_authority", "no_certificate"}:
-                hint = _CA_HINT if isinstance(refusal, ssl.SSLCertVerificationError) else _CERTIFICATE_HINT
-            return TransportError(f"{why.detail}; {hint}")
+            return _tls_error(refusal, url, link.credentials)
         self.last_failure = f"{url} did not reply: {error}"
         if isinstance(error, NotSentError):
             self._failed[url] = None
@@ -460,9 +471,24 @@ def _tls_refusal(error: BaseException | None) -> ssl.SSLError | None:
     return None
 
 
+def _tls_error(refusal: ssl.SSLError, url: str, credentials: Credentials | None) -> TransportError:
+    """Return the error for a refused handshake. Where the arguments of `connect` are the cure, its hint names them."""
+    explanation = explain(refusal, url, own=credentials, host=urlsplit(url).hostname or "")
+    if explanation.hint and explanation.reason not in {"unknown_authority", "no_certificate"}:
+        hint = explanation.hint
+    elif isinstance(refusal, ssl.SSLCertVerificationError):
+        hint = _CA_HINT
+    else:
+        hint = _CERTIFICATE_HINT
+    return TransportError(f"{explanation.detail}; {hint}")
+
+
 def _problem(response: Response) -> _Problem:
+    """Return the error body of a response. It is empty after a success, and if the body cannot be decoded."""
+    if response.status == 200:
+        return _Problem()
     try:
-        return _Problem() if response.status == 200 else msgspec.json.decode(response.content, type=_Problem)
+        return msgspec.json.decode(response.content, type=_Problem)
     except (msgspec.MsgspecError, RecursionError):
         return _Problem()
 

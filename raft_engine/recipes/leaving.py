@@ -1,6 +1,6 @@
 """Gives up locks and places in their queues when a caller, a member or a process ends.
 
-Each of them waits at most `GRACE_S` for the cluster. What is not released expires after its `ttl_s`.
+In each case, the wait for the cluster is at most `GRACE_S`. What is not released expires after its `ttl_s`.
 A lock is never released while its holder may still be working.
 """
 
@@ -44,7 +44,7 @@ UNRELEASED: Final[set[Use]] = set()
 
 
 async def withdraw(use: Use) -> None:
-    """Wait a short time for a release, which then goes on in the background."""
+    """Release a lock or a place. Wait at most `GRACE_S`, after which the release goes on in the background."""
     if use.client.style is BLOCKING:
         with contextlib.suppress(OverdueError):
             await soon_after(time.monotonic(), BLOCKING, use.leave())
@@ -75,10 +75,10 @@ async def _withdraw_despite_cancellation(use: Use) -> None:
 
 async def before_shutdown(handle: object) -> None:
     """Withdraw the waiters of a member, and finish its releases, while its engine can still write."""
-    own = [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
-    # `dismiss` ends the wait of a caller that has no lock yet. The uses that remain are working holders.
-    ended = [use for use in own if use.dismiss() or use.is_over]
-    for use in {*own} - {*ended}:
+    member_uses = [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
+    ended = [use for use in member_uses if _end_unless_holding(use)]
+    still_holding = {*member_uses} - {*ended}
+    for use in still_holding:
         logger.warning("the lock %r stays taken until it expires (hint: end its holder before shutdown())", use.name)
     if ended:
         with contextlib.suppress(RuntimeError):  # no thread can be started
@@ -91,9 +91,16 @@ def _at_exit() -> None:
 
     The end of an event loop would be too early, because a program may hold a lock beyond it.
     """
-    running = {*threading.enumerate()} - {threading.current_thread()}
-    own = [use for use in UNRELEASED.copy() if not use.is_inherited]
-    _release([use for use in own if use.dismiss() or use.is_over or use.thread not in running])
+    other_threads = {*threading.enumerate()} - {threading.current_thread()}
+    process_uses = [use for use in UNRELEASED.copy() if not use.is_inherited]
+    ended = [use for use in process_uses if _end_unless_holding(use) or use.thread not in other_threads]
+    _release(ended)
+
+
+def _end_unless_holding(use: Use) -> bool:
+    """Dismiss a caller that still waits for its lock. Return False if the caller may be working under the lock."""
+    was_waiting = use.dismiss()
+    return was_waiting or use.is_over
 
 
 def _release(uses: Sequence[Use]) -> None:

@@ -61,7 +61,7 @@ from raft_engine.recipes.leaving import UNRELEASED, withdraw
 from raft_engine.recipes.member import MemberClient
 from raft_engine.recipes.shared_state import READS_GRANTS, Grant, LockInfo, LockState, SharedState, Turn, process_of
 from raft_engine.recipes.styles import Owner_co, Recipe, styled
-from raft_engine.recipes.waiting import RETRY_S, OverdueError, Place, Watcher, deadline_after, soon_after, ttl_in_ms
+from raft_engine.recipes.waiting import RETRY_S, OverdueError, Place, Watch, Watcher, deadline_after, soon_after, ttl_in_ms
 from raft_engine.runtime.ticker import now_ms
 
 RENEWALS: Final = 4
@@ -76,6 +76,8 @@ _ABANDONED: Final[deque[str]] = deque(maxlen=4096)
 the other waiters of its process renew the shared lease. When the lock is passed to it, the first waiter
 in the line finds it here, and repeats the release.
 """
+_ASK_AGAIN: Final = Turn(must_ask=True)
+"""The turn of a waiter that knows of no expired lease."""
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
 
@@ -110,7 +112,7 @@ class Holder:
         self._style = self.client.style
         self.name = name
         self._ttl_ms = ttl_ms
-        self._has_lease = True
+        self._places_have_leases = True
         """Whether the members support leases on places in the queue."""
 
     def now(self) -> float:
@@ -171,35 +173,39 @@ class Holder:
 
     async def _acquire(self, place: Place, deadline: float) -> bool:
         """Ask for the lock and wait in its queue, in turns. Return False at the deadline, or after `dismiss`."""
-        expired: int | None = 0  # the latest result of `_until_turn`; None means that the deadline has passed
-        has_asked = False
+        expired_lease = 0
+        has_been_answered = False
         late_grants = 0
-        while expired is not None and not self._is_dismissed:
-            asked_at = time.monotonic()
-            lease_from = self.now()
+        while not self._is_dismissed:
+            asked_at = time.monotonic()  # the clock of deadlines and of `Place.renewed_at`
+            lease_from = self.now()  # the same moment on the clock of leases
             try:
-                token = await self._ask(expired)
+                token = await self._ask(expired_lease)
             except RaftError as error:
-                # If no request was carried out, there is no queue to leave.
-                self.is_over = not (has_asked or isinstance(error, OutcomeUnknown))
-                may_retry = has_asked and isinstance(error, Refused)
+                may_be_queued = has_been_answered or isinstance(error, OutcomeUnknown)
+                self.is_over = not may_be_queued  # tells `acquire` whether there is a queue to leave
+                may_retry = has_been_answered and isinstance(error, Refused)
                 if not may_retry or time.monotonic() >= deadline:
                     raise
                 await self._style.sleep(RETRY_S)
                 continue
-            has_asked = True
-            if not token:
-                place.renewed_at = asked_at
-                expired = await self._until_turn(place, deadline, lease_from)
+            has_been_answered = True
+
+            if token:
+                self._hold(token, lease_from)
                 if self.is_held:
                     return True
-                continue
-            self._hold(token, lease_from)
-            if self.is_held:
-                return True
-            late_grants += 1  # the lease ran out before the answer arrived
-            if late_grants == LATE_GRANTS_MAX:
-                raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
+                late_grants += 1  # the lease ran out before the answer arrived
+                if late_grants == LATE_GRANTS_MAX:
+                    raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
+            else:
+                place.renewed_at = asked_at
+                turn = await self._until_turn(place, deadline, lease_from)
+                if self.is_held:
+                    return True
+                if turn is None:  # the deadline has passed
+                    return False
+                expired_lease = turn.expired
         return False
 
     def _hold(self, token: int, lease_from: float) -> None:
@@ -218,7 +224,7 @@ class Holder:
         shared = self._shared
         client = self._shared.raft_client
         arguments = (self.name, self.owner, self._ttl_ms, expired)
-        if self._has_lease:
+        if self._places_have_leases:
             try:
                 if expired:
                     # Replace the holder in an entry of its own. A lease is identified by its index,
@@ -226,13 +232,13 @@ class Holder:
                     await self._style.result(shared.lock_queue(*arguments))
                 return int(await self._style.result(shared._lock_wait(self.name, self.owner, self._ttl_ms, 0)))
             except NotYetSupported:
-                self._has_lease = False
+                self._places_have_leases = False
         has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
         command = shared.lock_queue if has_queue else shared.lock_take
         state: LockState = await self._style.result(command(*arguments))
         return state.token if state.owner == self.owner else 0
 
-    async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> int | None:
+    async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> Turn | None:
         """Wait in the queue until the lock is granted, or until there is a reason to ask again.
 
         The first waiter in the line watches the lock and renews the places. Any other waiter sleeps
@@ -242,38 +248,55 @@ class Holder:
             queued_at: When the request that joined the queue was sent, on the clock of `now`.
 
         Returns:
-            None if the deadline has passed. Otherwise the argument `expired` for the next `_ask`.
+            None if the deadline has passed. Otherwise the turn to ask again, unless the lock is held.
         """
         is_awake = place.is_first or await place.signal.wait(deadline - time.monotonic())
         if not (is_awake or place.is_first):  # it may have become the first just at the deadline
             return None
         watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
-            renews_places = self._has_lease and place.is_first
+            renews_places = self._places_have_leases and place.is_first
             period_s = self._ttl_ms / 1000 / RENEWALS if renews_places else math.inf
-            if place.renewed_at + period_s <= time.monotonic() < deadline:
+            is_renewal_due = place.renewed_at + period_s <= time.monotonic() < deadline
+            if is_renewal_due:
                 place.renewed_at = time.monotonic()
-                await soon_after(deadline, self._style, self._stay(self.owner))
+                await soon_after(deadline, self._style, self._renew_places(self.owner))
             read_at = self.now()
-            waits = place.is_first and time.monotonic() < deadline
-            until = min(deadline, place.renewed_at + period_s)
-            reading = soon_after(deadline, self._style, watch.next(until)) if waits else watch.now()
-            try:
-                turn = await reading
-            except Refused:
-                if time.monotonic() >= deadline:
-                    raise
-                turn = ""  # go on as if another process held the lock
+            turn = await self._read_turn(watch, place, period_s, deadline)
             if isinstance(turn, tuple):  # a `Grant`
                 await self._accept(turn, place, queued_at, read_at)
-                return 0
+                return _ASK_AGAIN
             if isinstance(turn, Turn) and turn.must_ask:
-                return turn.expired
+                return turn
             if not place.is_first:
-                return 0
-            await self._notify(place, turn.holder if isinstance(turn, Turn) else turn)
+                return _ASK_AGAIN
+            holder = turn.holder if isinstance(turn, Turn) else turn
+            await self._notify(place, holder)
             if time.monotonic() >= deadline:
                 return None
+
+    async def _read_turn(self, watch: Watch, place: Place, period_s: float, deadline: float) -> Grant | Turn | str:
+        """Read the lock. The first waiter in the line waits for a change, until the deadline or its next renewal.
+
+        Args:
+            period_s: The time between two renewals of the places.
+
+        Returns:
+            The result of `SharedState._lock_turn`. A string means that this waiter goes on waiting. It
+            is the holder if that is in this process, and is otherwise empty.
+        """
+        turn: Grant | Turn | str
+        try:
+            if place.is_first and time.monotonic() < deadline:
+                until = min(deadline, place.renewed_at + period_s)
+                turn = await soon_after(deadline, self._style, watch.next(until))
+            else:
+                turn = await watch.now()
+        except Refused:
+            if time.monotonic() >= deadline:
+                raise
+            return ""  # go on as if another process held the lock
+        return turn
 
     async def _notify(self, place: Place, holder: str) -> None:
         """Wake the waiter of this process that has become the holder, or release the lock if that waiter is gone."""
@@ -285,36 +308,51 @@ class Holder:
     async def _accept(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
         """Hold the granted lock if its lease is fresh.
 
-        If the lease is too old, the caller asks for the lock again. In case this grant came quickly, the
-        next ones probably will too. So the shared lease is renewed, and the next waiters in the line
-        can use their grants.
+        If the lease is too old, the caller asks for the lock again. The other waiters in the line share
+        that lease, so their grants would be too old as well. If this grant came quickly, theirs probably
+        will too, and so the lease is renewed for them.
 
         Args:
             queued_at: When the request that joined the queue was sent.
             read_at: When the read that returned the grant was sent.
         """
-        token, changed, newest_index = grant
+        token, lease_index, newest_index = grant
         marked_index, marked_at = place.line.mark
-        lease_from = max(queued_at, marked_at) if changed > marked_index else queued_at
-        fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S) if self._has_lease else 0
+        began_after_mark = lease_index > marked_index
+        lease_from = max(queued_at, marked_at) if began_after_mark else queued_at
+        fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S) if self._places_have_leases else 0
         if self.now() - lease_from < fresh_s:
             self._hold(token, lease_from)
-        elif self.now() - read_at < fresh_s / 2 and (last := place.last_name()) != self.owner:
+            return
+        came_quickly = self.now() - read_at < fresh_s / 2
+        if not came_quickly:
+            return
+        last_waiter = place.last_name()
+        if last_waiter != self.owner:
             place.line.mark = newest_index, read_at
-            await self._stay(str(last))
+            await self._renew_places(str(last_waiter))
 
-    async def _stay(self, waiter: str) -> None:
+    async def _renew_places(self, waiter: str) -> None:
         """Renew the places of this process, if `waiter` still has one."""
         with contextlib.suppress(Refused):  # the watch reports whether the place in the queue was lost
             await self._style.result(self._shared._lock_stay(self.name, waiter, self._ttl_ms))
 
     async def keep(self, released: Signal) -> None:
-        """Renew the lock until it is released or lost."""
+        """Renew the lock until it is released or lost. After a loss, leave the lock."""
+        was_released = await self._renew_until(released)
+        if was_released:
+            return
+        if self.is_over and not self.was_replaced:  # the caller is already releasing the lock
+            return
+        self.leave_later()  # the last renewal may have taken the lock again, if it was free
+
+    async def _renew_until(self, released: Signal) -> bool:
+        """Renew the lock regularly. Return True once `released` is set, or False once the lock is not held."""
         ttl_s = self._ttl_ms / 1000
         asked_at = self.held_until - ttl_s
         while not await released.wait(asked_at + ttl_s / RENEWALS - self.now()):
             if not self.is_held:
-                break
+                return False
             asked_at = self.now()
             try:
                 state: LockState = await self._style.result(self._shared.lock_take(self.name, self.owner, self._ttl_ms, 0))
@@ -322,12 +360,9 @@ class Holder:
                 continue
             self.was_replaced = (state.owner, state.token) != (self.owner, self.token)
             if self.was_replaced or not self.is_held:
-                break
+                return False
             self.held_until = asked_at + ttl_s
-        else:
-            return  # the lock was released, and not lost
-        if self.was_replaced or not self.is_over:  # otherwise the caller is already releasing the lock
-            self.leave_later()  # the last renewal may have taken the lock again, if it was free
+        return True
 
     def leave_later(self) -> None:
         """Leave in the background, because the cluster may not be answering."""
@@ -371,6 +406,7 @@ class _Interruption:
         self._holder = holder
         self._renewing = renewing
         self._cancelling = task.cancelling()
+        """The number of cancellations that the task had pending before it took the lock."""
         self._is_armed = True
         self._has_cancelled = False
         self._timer = self._set_timer()
@@ -399,6 +435,25 @@ class _Interruption:
         return self._has_cancelled and self._task.uncancel() <= self._cancelling
 
 
+def _must_report_loss(
+    shared: SharedState, leaving_with: type[BaseException] | None, *, is_block: bool, was_interrupted: bool
+) -> bool:
+    """Return whether the release of a lost lock raises `LockLost`.
+
+    Args:
+        leaving_with: The type of the exception with which the `with` block ends, if any.
+        is_block: False for a call of `release`.
+        was_interrupted: Whether the loss has cancelled the holder's task, and nothing else has.
+    """
+    if leaving_with is not None:
+        # `LockLost` replaces only the cancellation that the loss itself has caused.
+        return was_interrupted and leaving_with is asyncio.CancelledError
+    if not is_block:
+        return True
+    # Before 0.4.0, the end of a block did not report a lost lock. A cluster with plain calls keeps that behaviour.
+    return shared.raft_codec.has_exact_calls is not False
+
+
 class SharedLock(Recipe[Owner_co]):
     """A lock for the whole cluster, created by `Shared.lock`.
 
@@ -414,7 +469,7 @@ class SharedLock(Recipe[Owner_co]):
     _holder: Holder | None = None
 
     def __init__(self, shared: SharedState, name: str, ttl_s: float, wait_s: float | None = None) -> None:
-        deadline_after(wait_s)
+        deadline_after(wait_s)  # only to refuse an invalid `wait_s` at once
         self.name = name
         self._shared = shared
         self._ttl_ms = ttl_in_ms(ttl_s)
@@ -491,12 +546,12 @@ class SharedLock(Recipe[Owner_co]):
         deadline = deadline_after(self._wait_s)
         holder = Holder(self._shared, self.name, self._ttl_ms)
         with contextlib.ExitStack() as on_failure:
-            use = on_failure.enter_context(Place(self._topic, style))
-            if not (await use.until_first(deadline) and await holder.acquire(deadline)):
+            place = on_failure.enter_context(Place(self._topic, style))
+            if not (await place.until_first(deadline) and await holder.acquire(deadline)):
                 return False
             on_failure.pop_all()
         self._released = style.signal()
-        self._use = use
+        self._use = place
         self._holder = holder
         self._is_entered = True
         renewing: Any = style.start(holder.keep(self._released), f"lock-{self.name}")
@@ -529,11 +584,7 @@ class SharedLock(Recipe[Owner_co]):
                 was_held_to_the_end = await holder.release()
         if was_held_to_the_end:
             return
-        # Before 0.4.0, the end of a block did not report a lost lock. A cluster with plain calls keeps that behaviour.
-        is_silent = is_block and self._shared.raft_codec.has_exact_calls is False
-        must_tell = leaving_with is None and not is_silent
-        was_cancelled_by_loss = was_interrupted and leaving_with is asyncio.CancelledError
-        if not (must_tell or was_cancelled_by_loss):
+        if not _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
             return
         if was_held or holder.was_replaced:
             raise LockLost(f"the lock {self.name!r} was taken away")

@@ -45,8 +45,11 @@ Type = list[Any] | None
 """An annotation as data: None for any value, else the name of a class or one of the three signs
 below, followed by the arguments."""
 _ONE_OF = "|"
+"""A union. The arguments are its options."""
 _LITERAL = "="
+"""A `Literal`. The arguments are `ascii` of its values."""
 _COLLECTION = "*"
+"""An abstract collection, such as `Sequence`. The arguments are those of the annotation."""
 _UNNAMED: Final = ""
 """The place of a class that no annotation leads to. A snapshot may hold such a class, but a call may not."""
 EXPECTED: Final = 0
@@ -157,13 +160,13 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         Args:
             old_names: The classes of the program that has `old`.
         """
-        # The best match differs in the fewest fields or members, and then in the fewest base classes.
         distances = {
-            name: (len(own.contents ^ old.contents), abs(len(own.bases) - len(old.bases)))
-            for name, own in self.classes.items()
-            if name not in old_names and _may_succeed(own, old)
+            name: _distance(candidate, old)
+            for name, candidate in self.classes.items()
+            if name not in old_names and _may_succeed(candidate, old)
         }
-        best = [name for name, distance in distances.items() if distance == min(distances.values())]
+        shortest = min(distances.values(), default=None)
+        best = [name for name, distance in distances.items() if distance == shortest]
         return best[0] if len(best) == 1 else None
 
     def successor_of_shape(self, shape: Shape, place: str, old_names: Collection[str]) -> str | None:
@@ -181,6 +184,12 @@ def _may_succeed(new: Record, old: Record) -> bool:
     if not new.contents or not old.contents:
         return True
     return not new.contents.isdisjoint(old.contents)
+
+
+def _distance(new: Record, old: Record) -> tuple[int, int]:
+    """Return how much two classes differ: first in their fields or members, then in their number of base classes."""
+    unshared = new.contents ^ old.contents
+    return len(unshared), abs(len(new.bases) - len(old.bases))
 
 
 def _id_of(encoded: bytes) -> str:
@@ -219,15 +228,9 @@ def describe(
     """Return the program of the class `owner`, which has these methods and annotated attributes."""
     commands = [*commands]
     queries = [*queries]
-    annotations = {**attributes}
-    for method in (*commands, *queries):
-        annotations |= {f"{method.name}.{name}": annotation for name, annotation in method.known_types.items()}
+    annotations = _annotations_by_place(attributes, [*commands, *queries])
     classes = names.classes()
     places = _places_of(classes.values(), annotations, names.modules)
-
-    def signature(method: Method[..., Any]) -> Signature:
-        types = {name: _type_of(method.known_types.get(name, Any), names) for name in method.parameters}
-        return Signature(types, sorted(method.required))
 
     uses = used_by_commands(owner)
     undeclared = {name for name in uses.own | uses.own_read if may_be_state(owner, name)}
@@ -236,17 +239,31 @@ def describe(
         method_uses = used_by_commands(owner, method.name)
         return sorted(method_uses.changed(attributes) | (method_uses.own & undeclared))
 
-    command_signatures = {method.name: signature(method) for method in commands}
-    query_signatures = {method.name: signature(method) for method in queries}
+    command_signatures = {method.name: _signature_of(method, names) for method in commands}
+    query_signatures = {method.name: _signature_of(method, names) for method in queries}
     declared = {name: _type_of(annotation, names) for name, annotation in attributes.items()}
-    named = names.aliases | classes
+    classes_and_aliases = names.aliases | classes
     return Program(
         commands=command_signatures,
         queries=query_signatures,
-        attributes=dict.fromkeys(undeclared) | declared,
-        classes={name: _record_of(cls, places[cls], names) for name, cls in named.items() if places.get(cls)},
+        attributes=dict.fromkeys(undeclared) | declared,  # an undeclared attribute takes any value
+        classes={name: _record_of(cls, places[cls], names) for name, cls in classes_and_aliases.items() if places.get(cls)},
         changes={method.name: changes(method) for method in commands if not method.is_built_in},
     )
+
+
+def _annotations_by_place(attributes: Mapping[str, Any], methods: Iterable[Method[..., Any]]) -> dict[str, Any]:
+    """Return the annotations of the attributes, and of the methods' parameters and results."""
+    annotations = {**attributes}
+    for method in methods:
+        for name, annotation in method.known_types.items():
+            annotations[f"{method.name}.{name}"] = annotation
+    return annotations
+
+
+def _signature_of(method: Method[..., Any], names: Names) -> Signature:
+    types = {name: _type_of(method.known_types.get(name, Any), names) for name in method.parameters}
+    return Signature(types, sorted(method.required))
 
 
 def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules: Collection[str]) -> dict[type, list[str]]:
@@ -332,14 +349,14 @@ def _type_of(annotation: Any, names: Names, depth: int = ANNOTATION_DEPTH) -> Ty
 class Check:
     """Decides whether one program can apply arguments in their neutral form exactly."""
 
-    def __init__(self, program: Program, own_name: Callable[[str], str | None]) -> None:
+    def __init__(self, program: Program, name_in_program: Callable[[str], str | None]) -> None:
         """Prepare to check calls against `program`.
 
         Args:
-            own_name: Returns this program's name for a class that a call names.
+            name_in_program: Returns this program's name for a class that a call names.
         """
         self._program = program
-        self._own_name = own_name
+        self._name_in_program = name_in_program
 
     def problem(self, name: str, signature: Signature, arguments: dict[str, Any], objects: Iterable[Foreign]) -> str:
         """Return why a call does not fit, or an empty string.
@@ -361,7 +378,7 @@ class Check:
         """Return the program's description of an object's class, or None if no annotation leads to that class."""
         if not (isinstance(foreign.shape, Shape) and foreign.shape.name):
             return None
-        name = self._own_name(foreign.shape.name)
+        name = self._name_in_program(foreign.shape.name)
         record = self._program.classes[name] if name else None
         return None if record is None or record.places == [_UNNAMED] else record
 
@@ -378,22 +395,27 @@ class Check:
             return f"no annotation names {shape}"
         if record is None or record.kind != _kind_name(shape.kind):
             return f"no annotation names {shape.name or shape.kind.name}"
-        parts = foreign.parts[len(shape.fields) :]  # the values of the fields come first, then the contents
+        field_count = len(shape.fields)
+        contents = foreign.parts[field_count:]  # the values of the fields come first
+
         if shape.kind is ENUM:
-            member = parts[-1]
+            member = contents[-1]
             has_only_known_bits = record.flags and type(member) is int and not member & ~int(record.flags, 16)
             if has_only_known_bits or ascii(member) in record.members:
                 return ""
             return f"{shape.name} has no member {member!r:.100}"
-        if record.members:  # the fields of a named tuple
-            if len(record.fields.required) <= len(parts) <= len(record.members):
+
+        if record.members:  # apart from an enum, only a named tuple has members
+            if len(record.fields.required) <= len(contents) <= len(record.members):
                 return ""
-            return f"{shape.name} does not take {len(parts)} fields"
+            return f"{shape.name} does not take {len(contents)} fields"
+
         types = record.fields.types
-        for name, mark, value in zip(shape.fields, shape.marks, foreign.parts[: len(shape.fields)], strict=True):
-            if name not in types and mark == NEEDED:
+        for name, mark, value in zip(shape.fields, shape.marks, foreign.parts[:field_count], strict=True):
+            is_known_field = name in types
+            if not is_known_field and mark == NEEDED:  # the field holds data, which would be lost
                 return f"{shape.name} has no field {name}"
-            if name in types and mark != DEFAULT and not self._fits(value, types[name]):
+            if is_known_field and mark != DEFAULT and not self._fits(value, types[name]):
                 return f"the field {name} of {shape.name} does not take this value"
         missing = [name for name in record.fields.required if name not in shape.fields]
         return f"{shape.name} requires {', '.join(missing)}" if missing else ""
@@ -414,13 +436,15 @@ class Check:
         if head not in (cls.__name__, _COLLECTION):
             return False
         if cls in MAPPINGS:
+            # The annotation's arguments, if it has any, are the type of the keys and the type of the values.
             keys_and_values = (value, value.values())
             return all(map(self._all_fit, keys_and_values, wanted[1:]))
-        has_fixed_length = cls is tuple and head != _COLLECTION and len(wanted) > 1 and wanted[-1] != "..."
-        if has_fixed_length:
-            return len(value) == len(wanted) - 1 and all(map(self._fits, value, wanted[1:]))
+        argument_count = len(wanted) - 1
+        wants_tuple = cls is tuple and head != _COLLECTION
+        if wants_tuple and argument_count > 0 and wanted[-1] != "...":  # one type for each item, as in `tuple[int, str]`
+            return len(value) == argument_count and all(map(self._fits, value, wanted[1:]))
         if cls in SEQUENCES:
-            return len(wanted) == 1 or self._all_fit(value, wanted[1])
+            return argument_count == 0 or self._all_fit(value, wanted[1])
         if head == _COLLECTION:
             return cls in (str, bytes, bytearray, range)
         return True  # the value has exactly the wanted class
@@ -458,16 +482,17 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 
     @functools.cached_property
     def by_id(self) -> dict[str, Program]:
-        return {name: msgspec.msgpack.decode(data, type=Program) for name, data in self.encoded.items()}
+        return {program_id: msgspec.msgpack.decode(data, type=Program) for program_id, data in self.encoded.items()}
 
     def with_member(self, node: int, program: bytes, code: str, members: Collection[int], settled: list[str]) -> Programs:
         """Return the record after `node` has announced its program. Other nodes that are not among `members` are left out."""
-        staying = {member: name for member, name in self.of_members.items() if member in members}
-        of_members = dict(sorted((staying | {node: _id_of(program)}).items()))
+        new_id = _id_of(program)
+        staying = {member: program_id for member, program_id in self.of_members.items() if member in members}
+        of_members = dict(sorted((staying | {node: new_id}).items()))
         codes = self.code | {node: code}
         has_same_programs = {*of_members.values()} == {*self.of_members.values()}
         return Programs(
-            encoded=self.encoded | {_id_of(program): program},
+            encoded=self.encoded | {new_id: program},
             of_members=of_members,
             attributes=tuple(sorted({*self.attributes, *settled})),
             code={member: digest for member, digest in codes.items() if digest and member in of_members},
@@ -478,7 +503,7 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         """Return the programs that a command must fit, by member, and the expected one under `EXPECTED`.
         A member that has announced none is still joining, and is left out.
         """
-        announced = {node: self.by_id[name] for node, name in self.of_members.items() if node in members}
+        announced = {node: self.by_id[program_id] for node, program_id in self.of_members.items() if node in members}
         return announced if self.expected is None else announced | {EXPECTED: self.expected}
 
     def shared_id(self, own: Program, code: str) -> str:
@@ -487,8 +512,8 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         A member of 0.5.0 may have computed another id from the same source. While there is such a
         member, the others use its id.
         """
-        same_code = [self.by_id[name] for node, name in self.of_members.items() if self.code.get(node) == code]
-        ids = {other.interface_id for other in same_code if other.declarations_id == own.declarations_id}
+        same_source = [self.by_id[program_id] for node, program_id in self.of_members.items() if self.code.get(node) == code]
+        ids = {program.interface_id for program in same_source if program.declarations_id == own.declarations_id}
         other_ids = ids - {own.interface_id}
         return min(other_ids, default=own.interface_id)
 
