@@ -7,9 +7,11 @@
     the state differs from that of the majority      the scrub                  UNTRUSTED
     the directory was copied from a running node     the start of the engine    UNTRUSTED
 
-`core/damage.py` has the consequences. The findings are also kept in a file beside the state machine's
-data, so a restart does not forget them, and whatever replaces that data removes the findings. A failed
-read proves nothing about the data, so it is not kept, and has an alarm of its own.
+`core/damage.py` has the consequences. The findings are also kept in the *note*, a file beside the state
+machine's data. So a restart does not forget them, and whatever replaces that data also removes them.
+
+Damage is *proven* if data fail their checksum, or the state differs from that of the majority. A failed
+read proves nothing about the data, so it is not kept in the note, and has an alarm of its own.
 
 These rules complete those of the core:
 
@@ -89,6 +91,7 @@ class DamageWatch:
         self._doubted_since = self._loop.time()
         self._storing = threading.Lock()
         self._stored = read_note(self._directory)
+        """The note as it is on the disk. It lags behind `note` until `store` has run."""
         self.note = msgspec.structs.replace(self._stored, is_copy=is_copy or self._stored.is_copy)
         if self.note.reason:
             known.record(self.note.reason)
@@ -105,12 +108,15 @@ class DamageWatch:
         known = self._known
         if note.differs:
             return Damage(Fitness.UNTRUSTED, note.differs)
-        why = f"its state machine {'is damaged' if known.is_proven else 'cannot be read'}: {known.reason}"
+        condition = "is damaged" if known.is_proven else "cannot be read"
+        read_problem = f"its state machine {condition}: {known.reason}"
         if note.is_copy:
-            return Damage(Fitness.UNTRUSTED, why if known.reason else UNVERIFIED)
+            return Damage(Fitness.UNTRUSTED, read_problem if known.reason else UNVERIFIED)
         if self.is_halted:
-            return Damage(Fitness.HALTED, f"{why}; it applies no more entries")
-        return Damage(Fitness.DAMAGED, why) if known.reason else None
+            return Damage(Fitness.HALTED, f"{read_problem}; it applies no more entries")
+        if known.reason:
+            return Damage(Fitness.DAMAGED, read_problem)
+        return None
 
     @property
     def is_proven(self) -> bool:
@@ -120,7 +126,9 @@ class DamageWatch:
     def alarms(self) -> tuple[Alarm, ...]:
         """Return the alarm `state_damaged` or `state_unreadable`, with the repair that works in this cluster."""
         damage = self.damage
-        if damage is None or damage.why == UNVERIFIED:
+        if damage is None:
+            return ()
+        if damage.why == UNVERIFIED:  # no damage was found in the copy; `Scrub.alarms` reports if it cannot be verified
             return ()
         metrics = self._engine.watch.current()
         node_id = metrics.me.node_id
@@ -132,20 +140,15 @@ class DamageWatch:
     def _repair(self, metrics: RaftMetrics) -> str:
         """Return the repair that the alarm advises.
 
-        A failed read may pass, so at first no repair is advised. The usual repair rebuilds the node from
-        the others. Where that is impossible, the node can rebuild its state from its own snapshot and log,
-        unless that snapshot is only a point in the damaged database instead of a full copy.
+        A read error may be transient, so at first no repair is advised. The usual repair rebuilds the node from
+        the others. Where that is impossible, the node can rebuild its state from its own snapshot and log. That
+        needs a full snapshot: a *point* snapshot only refers to the damaged database.
         """
-        has_lasted = self.in_doubt.is_set() and self._loop.time() - self._doubted_since >= LASTING_S
-        if not (self.is_proven or has_lasted):
+        reads_keep_failing = self.in_doubt.is_set() and self._loop.time() - self._doubted_since >= LASTING_S
+        if not self.is_proven and not reads_keep_failing:
             return "check the disk and the kernel log; the node serves again by itself when its disk can be read"
-        node_id = metrics.me.node_id
-        membership = metrics.membership.membership
-        # A damaged leader hands over as soon as a fitter voter is ready. If it leads without a transfer, none is.
-        has_no_successor = metrics.leader == node_id and metrics.transfer_to is None
-        may_rejoin = membership.allows_rejoin or node_id not in membership.voter_ids()
-        if may_rejoin and not has_no_successor:
-            return Hint(run("rebuild this node from the others", "raftctl rejoin-node", node_id))
+        if _can_rebuild_from_others(metrics):
+            return Hint(run("rebuild this node from the others", "raftctl rejoin-node", metrics.me.node_id))
         newest = self._snapshots.newest()
         if newest is not None and newest.is_point:
             return NO_SOUND_NODE_HINT
@@ -179,7 +182,8 @@ class DamageWatch:
         """
         self._known.record_error(error)
         metrics = self._engine.watch.current()
-        self.is_halted = metrics.membership.membership.voters() != {metrics.me}
+        is_only_voter = metrics.membership.membership.voters() == {metrics.me}
+        self.is_halted = not is_only_voter
         self._update_soon()
         return self.is_halted
 
@@ -197,18 +201,22 @@ class DamageWatch:
         """Set the fields `changes` of the note, tell the engine about the findings, and let a thread store the note."""
         if self._engine.is_over:
             return
-        known = self._known
-        self.note = msgspec.structs.replace(self.note, reason=known.reason if known.is_proven else "", **changes)
-        is_in_doubt = self.is_halted or (known.reason and not known.is_proven)
+        proven_reason = self._known.reason if self._known.is_proven else ""
+        self.note = msgspec.structs.replace(self.note, reason=proven_reason, **changes)
+        self._update_doubt()
+        self._engine.set_damage(self.damage)
+        # A thread that holds the lock may be writing an older note, so `_stored` cannot be trusted meanwhile.
+        if self._storing.locked() or self.note != self._stored:
+            self._engine._threads.run(self.store, lambda _: None)  # noqa: SLF001 (these threads end before a wipe)
+
+    def _update_doubt(self) -> None:
+        """Set or clear the event `in_doubt`, and remember when the doubt began."""
+        is_in_doubt = self.is_halted or (self._known.reason and not self._known.is_proven)
         if not is_in_doubt:
             self.in_doubt.clear()
         elif not self.in_doubt.is_set():
             self.in_doubt.set()
             self._doubted_since = self._loop.time()
-        self._engine.set_damage(self.damage)
-        # A thread that holds the lock may be writing an older note, so `_stored` cannot be trusted meanwhile.
-        if self._storing.locked() or self.note != self._stored:
-            self._engine._threads.run(self.store, lambda _: None)  # noqa: SLF001 (these threads end before a wipe)
 
     def store(self) -> None:
         """Store the note if it has changed. Blocks; may be called in any thread."""
@@ -224,3 +232,13 @@ class DamageWatch:
         """Try once more to store the note, and return whether it is stored. Blocks."""
         self.store()
         return self.note == self._stored
+
+
+def _can_rebuild_from_others(metrics: RaftMetrics) -> bool:
+    """Return whether `raftctl rejoin-node` can repair this damaged node."""
+    node_id = metrics.me.node_id
+    membership = metrics.membership.membership
+    # A damaged leader hands over as soon as a fitter voter is ready. If it leads without a transfer, none is.
+    has_no_successor = metrics.leader == node_id and metrics.transfer_to is None
+    may_rejoin = membership.allows_rejoin or node_id not in membership.voter_ids()
+    return may_rejoin and not has_no_successor

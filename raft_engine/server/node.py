@@ -186,6 +186,7 @@ class Node:
         self._owns_process = ending is not None
         """Whether the process exists to run this node. Otherwise the node is part of an application."""
         self._file = settings_file
+        """The node.toml, or None if the settings do not come from a file."""
         self._server: ManagementServer | None = None
         self._certificates = CertificateWatch(self.tls, config.node_id, config.advertise.management)
         self._tokens = TokenFile(lambda: self.config, self._use_config)
@@ -234,7 +235,7 @@ class Node:
             ends_on_failure: End the node when its engine has failed, instead of keeping the endpoint.
             stays_on_damage: Start the endpoint even if damage or a failing disk keeps the engine from starting.
             stays_on_full_disk: Start and keep the endpoint, even with `ends_on_failure`, while the disk is full
-                or has another error that may pass.
+                or has another transient error.
 
         Raises:
             ConfigError: The certificate files or the state machine cannot be used.
@@ -315,15 +316,21 @@ class Node:
             await self._server.start(host.strip("[]"), int(port))
 
     def _watch_files(self) -> None:
-        """Watch the files that the settings name. A node.toml may name further files later."""
-        file = self._file
-        config = self.config
-        watched: list[SettingsFile | TokenFile | CertificateWatch] = [file] if file is not None else []
-        if file is not None or config.tokens_file is not None:
-            watched.append(self._tokens)
-        if file is not None or config.tls is not None:
-            watched.append(self._certificates)
-        self._watches = [asyncio.create_task(one.watch.keep_checking(one.check), name="raft-files") for one in watched]
+        """Watch node.toml, the tokens and the certificates for changes.
+
+        A node.toml may be edited to name tokens or certificates, so with that file both are always watched.
+        """
+        sources: list[SettingsFile | TokenFile | CertificateWatch] = []
+        if self._file is not None:
+            sources += [self._file, self._tokens, self._certificates]
+        else:
+            if self.config.tokens_file is not None:
+                sources.append(self._tokens)
+            if self.config.tls is not None:
+                sources.append(self._certificates)
+        self._watches = [
+            asyncio.create_task(source.watch.keep_checking(source.check), name="raft-files") for source in sources
+        ]
 
     def _log_start(self) -> None:
         config = self.config
@@ -344,24 +351,21 @@ class Node:
             for problem in (why_not_reached(config), why_misnamed(self.tls.loaded, config.advertise.management)):
                 if problem:
                     logger.warning("%s", problem)
-        of_certificates = tuple(self._certificates.alarms)
-        # The host adapts the hints. It also appends its own alarms, which are not logged here.
-        for alarm in self._host.alarms(of_certificates)[: len(of_certificates)]:
+        self._log_certificate_alarms()
+
+    def _log_certificate_alarms(self) -> None:
+        """Log the alarms about certificates, with the hints that the host gives them."""
+        certificate_alarms = tuple(self._certificates.alarms)
+        all_alarms = self._host.alarms(certificate_alarms)
+        for alarm in all_alarms[: len(certificate_alarms)]:  # the host's own alarms follow these
             _log_alarm(alarm)
 
     def _audit_events_of(self, raft: Raft) -> None:
         """Write the elections and membership changes that an engine sees to the audit log."""
-        last_change = raft.metrics().membership.log_id
+        last_change_at_start = raft.metrics().membership.log_id
 
         def record(event: str, facts: dict[str, object]) -> None:
-            # The changes of members in the log are committed again after every start. A later leader may
-            # replace the last one at the same or a lower index, and only the term shows that such a change is new.
-            index = facts.get("index")
-            term = facts.get("term")
-            is_replayed = (
-                isinstance(index, int) and isinstance(term, int) and index <= last_change.index and term <= last_change.term
-            )
-            if not is_replayed:
+            if not _is_replayed_change(facts, last_change_at_start):
                 self.audit.note(event, cluster_id=self.cluster_id or None, **facts)
 
         raft.record_with(record)
@@ -370,9 +374,14 @@ class Node:
         self._audit_events_of(raft)
         if self.member.engine_starts == 1:
             self.audit.note("started", version=self.version)
-        ask = self.member.ask_status
-        interval_s = self.config.scrub_interval_s
-        self._scrub = Scrub(raft, self.store, self.data_dir, ask, interval_s, self._host)
+        self._scrub = Scrub(
+            raft,
+            self.store,
+            self.data_dir,
+            ask=self.member.ask_status,
+            interval_s=self.config.scrub_interval_s,
+            machine=self._host,
+        )
         if self._host.is_renewed:
             self._scrub.examine(self.member)
         self._host.engine_started(raft)
@@ -383,13 +392,14 @@ class Node:
             _collect_cycles(owns_process=self._owns_process)
 
     def _engine_failed(self) -> None:
+        """End the node if it was opened with `ends_on_failure`, unless it waits for its disk to recover."""
         waits_for_disk = self._stays_on_full_disk and self.member.final_failure() is None
-        if waits_for_disk or not self._ends_on_failure:
+        if self._ends_on_failure and not waits_for_disk:
+            logger.error("the engine failed, so the process exits (--exit-on-failure)")
+            self.has_failed = True
+            self.request_shutdown()
+        else:
             _collect_cycles(owns_process=self._owns_process)
-            return
-        logger.error("the engine failed, so the process exits (--exit-on-failure)")
-        self.has_failed = True
-        self.request_shutdown()
 
     async def _answer_member(self, digest_at: int | None) -> bytes:
         """Return the JSON answer to another member's status request.
@@ -424,11 +434,11 @@ class Node:
 
     async def _use_security(self, config: NodeConfig) -> None:
         """Use these settings. If their certificate files cannot be used, the present certificates stay."""
-        if not await self._certificates.use(config.tls, config.advertise.management):
-            present = self.config.tls
-            config = msgspec.structs.replace(
-                config, tls=present, security=msgspec.structs.replace(config.security, tls=present)
-            )
+        are_certificates_usable = await self._certificates.use(config.tls, config.advertise.management)
+        if not are_certificates_usable:
+            present_tls = self.config.tls
+            security = msgspec.structs.replace(config.security, tls=present_tls)
+            config = msgspec.structs.replace(config, tls=present_tls, security=security)
         self._use_config(config)
 
     def _use_config(self, config: NodeConfig) -> None:
@@ -510,7 +520,7 @@ class Node:
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        own = (
+        of_node = (
             *self.config.alarms,
             *self._certificates.alarms,
             *self._tokens.alarms,
@@ -520,7 +530,7 @@ class Node:
             *(self.scrub.alarms() if self.scrub is not None else ()),
             *(self._file.alarms if self._file is not None else ()),
         )
-        return self._host.alarms(own)
+        return self._host.alarms(of_node)
 
     # -- what the endpoint does --------------------------------------------------------------------
 
@@ -555,6 +565,19 @@ class Node:
             self._ending.set()
         else:  # send SIGTERM as a supervisor would; the application closes the node when it exits
             os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _is_replayed_change(facts: Mapping[str, object], last_change_at_start: LogId) -> bool:
+    """Return whether an event is a change of members that the log already held when the engine started.
+
+    Such changes are committed again after every start. The index alone does not identify them, because a later
+    leader may replace the last one by a new change at the same or a lower index. That change has a higher term.
+    """
+    index = facts.get("index")
+    term = facts.get("term")
+    if not isinstance(index, int) or not isinstance(term, int):
+        return False
+    return index <= last_change_at_start.index and term <= last_change_at_start.term
 
 
 def _log_alarm(alarm: Alarm) -> None:

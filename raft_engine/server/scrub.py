@@ -15,9 +15,13 @@ So a round compares the states after one entry. Any node whose round is due begi
     the log grows      The leader appends a mark, at which every node reads its state.
 
 A mark is a log entry that changes no data. Each node that has read its state asks the voters for their
-digests, and judges only itself. `raftctl verify digest` begins a round as well. The question is part of
-the request for a member's status, so an earlier release answers with its status, and counts as not
-comparable.
+digests, and judges only itself. `raftctl verify digest` begins a round as well.
+
+The question for a digest is part of the request for a member's status. A member of an earlier release
+answers with its status, and counts as not comparable.
+
+A *copy* is a node whose data directory was copied from a running node. It serves no requests until a
+round has verified its state.
 
 A node leaves service only if its digest proves damage. The bytes of an application's own snapshot
 may differ for equal states, so there a difference only raises an alarm.
@@ -80,6 +84,8 @@ IDLE_S: Final = 0.5
 """The log counts as idle if it does not grow for this time."""
 ASK_AGAIN_S: Final = (0.05, 5.0)
 """The first and the longest wait for a voter that is still reading."""
+_SLOW_VOTER_WAIT_S: Final = 1.0
+"""Once a majority agrees, a node stops asking the other voters when its wait has grown to this length."""
 DIGESTS_MAX: Final = 8
 """How many of its latest digests a node keeps for the questions of other nodes."""
 AFTER_A_DEPLOY: Final = "if a deploy changed what a command stores, the majority may be wrong, so check its data first"
@@ -128,14 +134,15 @@ class Scrub:
     ) -> None:
         is_copy = interval_s > 0 and data_dir.identity.copied is Copied.RUNNING
         may_blame = not hashes_own_snapshot(machine.program)
-        self.damage = damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy, may_blame=may_blame)  # noqa: SLF001 (not for applications)
-        raft.owns(damage.store)
+        self.damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy, may_blame=may_blame)  # noqa: SLF001 (not for applications)
+        raft.owns(self.damage.store)
         self._machine = machine
         self.last: Comparison | None = None
         self._raft = raft
         self._store = store
         self._data_dir = data_dir
         self._stamp = data_dir.state_machine_path / SCRUB_FILE
+        """The file that records when the last clean read ended, and how long it took."""
         self._ask = ask
         self._interval_s = interval_s
         self._loop = asyncio.get_running_loop()
@@ -147,29 +154,33 @@ class Scrub:
         """How many rounds have ended without verifying a copied directory."""
         age_s, self._read_s = _read_stamp(self._stamp)
         due_in_s = self._first_pause_s(age_s)
-        self._round = asyncio.create_task(self._begin_after(0 if damage.damage else due_in_s), name="raft-scrub")
+        if self.damage.damage:
+            due_in_s = 0
+        self._round = asyncio.create_task(self._begin_after(due_in_s), name="raft-scrub")
         self._ending = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
         self._ending.add_done_callback(lambda _: self._round.cancel())
         store.watch_marks(self._on_mark)
 
     def alarms(self) -> tuple[Alarm, ...]:
-        """Return the alarms about the state of this node."""
-        alarms = list(self.damage.alarms())
+        """Return the most serious alarm about the state of this node, if there is one."""
+        damage_alarms = self.damage.alarms()
         node_id = self._raft.node_id
-        if not alarms and self.damage.note.is_copy and self._failed_rounds:
+        if damage_alarms:
+            return damage_alarms
+        if self.damage.note.is_copy and self._failed_rounds:
             hint = Hint(
                 "start the other voters (one voter with the same state is enough)",
                 run("or rebuild this node", "raftctl rejoin-node", node_id),
             )
-            alarms.append(Alarm("state_unverified", f"node {node_id} is out of service: {UNVERIFIED}", hint, node_id))
-        if not alarms and self._disagreement:
+            return (Alarm("state_unverified", f"node {node_id} is out of service: {UNVERIFIED}", hint, node_id),)
+        if self._disagreement:
             hint = Hint(
                 run("compare the nodes with", "raftctl verify digest") if self.damage.may_blame else SUPPLY_DIGEST,
                 "one cause is a deploy that changed what a command stores, even in a new field",
                 "another is a state machine that uses clocks, random numbers or local files",
             )
-            alarms.append(Alarm("state_differs", self._disagreement, hint, node_id))
-        return tuple(alarms)
+            return (Alarm("state_differs", self._disagreement, hint, node_id),)
+        return ()
 
     async def answer(self, index: int) -> bytes:
         """Return the `DigestAnswer` for an entry as JSON. If that entry is the last applied entry,
@@ -181,18 +192,20 @@ class Scrub:
             return msgspec.json.encode(DigestAnswer(self._machine.program, is_coming=await self._append_mark()))
         if self._store.last_applied.index == index and self._digest_at(index) is None:
             self._begin_comparing(await self._present_digest())
+        return msgspec.json.encode(self._answer_about(index))
+
+    def _answer_about(self, index: int) -> DigestAnswer:
+        """Return this node's digest after an entry, or say whether the digest is still to come."""
         digest = self._digest_at(index)
         if digest is None:
-            is_behind = self._store.last_applied.index < index and not self.damage.is_halted
-            answer = DigestAnswer(
-                self._machine.program, is_coming=is_behind, has_passed=self._store.last_applied.index > index
+            will_reach_entry = self._store.last_applied.index < index and not self.damage.is_halted
+            return DigestAnswer(
+                self._machine.program, is_coming=will_reach_entry, has_passed=self._store.last_applied.index > index
             )
-        elif not digest.is_over:
-            answer = DigestAnswer(self._machine.program, is_coming=True)
-        else:
-            value = "" if digest.value.exception() else digest.value.result()
-            answer = DigestAnswer(self._machine.program, value, parts=digest.parts, version=self._machine.version)
-        return msgspec.json.encode(answer)
+        if not digest.is_over:
+            return DigestAnswer(self._machine.program, is_coming=True)
+        value = "" if digest.value.exception() else digest.value.result()
+        return DigestAnswer(self._machine.program, value, parts=digest.parts, version=self._machine.version)
 
     def _digest_at(self, index: int) -> Digest | None:
         digest = self._digests.get(index)
@@ -211,20 +224,29 @@ class Scrub:
         self._ending.add_done_callback(lambda _: task.cancel())
 
     async def _examine(self, member: Member) -> None:
-        store = self._store
-        damage = self.damage
-        while await damage.in_doubt.wait():
+        while True:
+            await self.damage.in_doubt.wait()
             await asyncio.sleep(member.pauses.next_s())
             with suppress(Exception):  # an application's state machine may raise anything; the finding then stays
-                digest = await in_thread(store.check_stored if isinstance(store, DiskStore) else store.digest_view)
-                await _until_over(digest)
-                if digest.value.cancelled() or digest.value.exception():
-                    await asyncio.sleep(digest.took_s * PAUSE_PER_FAILED_READ)
-                elif damage.is_halted:
-                    if await in_thread(damage.outlasts_restart):
-                        member.restart(self._raft)
-                elif not store.known_damage.is_proven:
-                    store.known_damage.clear(digest.findings)
+                await self._examine_once(member)
+
+    async def _examine_once(self, member: Member) -> None:
+        """Read the whole state. If that succeeds, restart a halted engine, or forget a failed read."""
+        store = self._store
+        begin_read = store.check_stored if isinstance(store, DiskStore) else store.digest_view
+        digest = await in_thread(begin_read)
+        await _until_over(digest)
+        if digest.value.cancelled() or digest.value.exception():
+            await asyncio.sleep(digest.took_s * PAUSE_PER_FAILED_READ)
+            return
+        if self.damage.is_halted:
+            # The next engine learns of the findings from their file, so the restart must wait until they are stored.
+            are_findings_stored = await in_thread(self.damage.outlasts_restart)
+            if are_findings_stored:
+                member.restart(self._raft)
+            return
+        if not store.known_damage.is_proven:
+            store.known_damage.clear(digest.findings)
 
     # -- beginning a round -------------------------------------------------------------------------
 
@@ -272,19 +294,24 @@ class Scrub:
         if delay_s == math.inf:
             return
         await asyncio.sleep(delay_s)
-        while True:
-            before = self._raft.metrics().last_log
-            await asyncio.sleep(IDLE_S)
-            if self._can_begin():
-                break
-        is_busy = before != self._raft.metrics().last_log
-        if self._interval_s and (needs_mark or is_busy) and await self._request_mark():
-            await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))  # the mark ends this wait, unless the mark is lost
+        is_log_growing = await self._observe_log()
+        wants_mark = self._interval_s != 0 and (needs_mark or is_log_growing)
+        if wants_mark and await self._request_mark():
+            # The mark cancels this task during the sleep. The code below runs only if the mark is lost.
+            await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))
         try:
             self._begin_comparing(await self._present_digest(), may_retry_with_mark=not needs_mark)
         except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
             self._report(error)
             self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
+
+    async def _observe_log(self) -> bool:
+        """Wait until a round may begin, and return whether the log has grown during the last `IDLE_S`."""
+        while True:
+            last_log_before = self._raft.metrics().last_log
+            await asyncio.sleep(IDLE_S)
+            if self._can_begin():
+                return last_log_before != self._raft.metrics().last_log
 
     def _can_begin(self) -> bool:
         """Return whether a round may begin now.
@@ -324,10 +351,11 @@ class Scrub:
 
     def _begin_comparing(self, digest: Digest, *, may_retry_with_mark: bool = False) -> None:
         """Keep a digest for the questions of other nodes, and make it the subject of the current round."""
-        self._digests.pop(digest.log_id.index, None)
+        self._digests.pop(digest.log_id.index, None)  # so that the index moves to the end, as the newest
         self._digests[digest.log_id.index] = digest
         if len(self._digests) > DIGESTS_MAX:
-            del self._digests[next(iter(self._digests))]
+            oldest_index = next(iter(self._digests))
+            del self._digests[oldest_index]
         self._continue_with(self._finish(digest, may_retry_with_mark=may_retry_with_mark))
 
     # -- finishing it ------------------------------------------------------------------------------
@@ -344,15 +372,14 @@ class Scrub:
         await self._check_log()
         await _until_over(digest)
         answers = await self._judge(digest)
-        has_grown = self._raft.metrics().last_log.index > index
-        has_passed = any(answer is not None and answer.has_passed for answer in answers.values())
-        is_missed = may_retry_with_mark and has_grown and has_passed
-        if self.damage.note.is_copy and not is_missed:
-            self._failed_rounds += 1
-        if is_missed:
+        log_has_grown = self._raft.metrics().last_log.index > index
+        voter_missed_entry = any(answer is not None and answer.has_passed for answer in answers.values())
+        if may_retry_with_mark and log_has_grown and voter_missed_entry:
             self._continue_with(self._begin_after(0, needs_mark=True))
-        else:
-            self._continue_with(self._begin_after(self._pause_s()))
+            return
+        if self.damage.note.is_copy:  # a round that verifies the copy clears this flag
+            self._failed_rounds += 1
+        self._continue_with(self._begin_after(self._pause_s()))
 
     async def _judge(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
         """Act on a read that is over. Return the answers of the voters, if the read has succeeded."""
@@ -379,36 +406,37 @@ class Scrub:
         logger.error("the scrub could not read the state machine: %s: %s", type(error).__name__, error)
 
     async def _compare(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
-        """Ask the voters until they have read their states, or the next round is due, and act on the result."""
-        own = DigestAnswer(self._machine.program, digest.value.result())
-        wait_s = ASK_AGAIN_S[0]
+        """Ask the voters until they have read their states, or the next round is due, and act on the result.
+
+        The node acts as soon as a majority agrees. It then goes on asking slower voters for a short time, and
+        acts again, so that the result names them too.
+        """
+        index = digest.log_id.index
+        own_answer = DigestAnswer(self._machine.program, digest.value.result())
+        wait_s, longest_wait_s = ASK_AGAIN_S
         deadline = self._loop.time() + self._usual_pause_s()
         while True:
-            answers = await self._ask_voters(digest.log_id.index)
+            answers = await self._ask_voters(index)
             voters = self._raft.voter_ids if self._interval_s else [self._raft.node_id]
-            comparison = compare(digest.log_id.index, self._raft.node_id, own, answers, voters, time.time())
-            is_coming = any(answer is not None and answer.is_coming for answer in answers.values())
-            is_last_try = not is_coming or self._loop.time() >= deadline
-            if comparison.has_majority or is_last_try:
-                differing = [answer for node in comparison.differing if (answer := answers[node])]
-                self._act_on(comparison, digest, differing)
-            # A majority decides. Slower voters get about another second, so that the result names them too.
-            if is_last_try or (comparison.has_majority and wait_s >= 1):
+            comparison = compare(index, self._raft.node_id, own_answer, answers, voters, time.time())
+            expects_more_digests = any(answer is not None and answer.is_coming for answer in answers.values())
+            if not expects_more_digests or self._loop.time() >= deadline:
+                self._act_on(comparison, digest, answers)
                 return answers
+            if comparison.has_majority:
+                self._act_on(comparison, digest, answers)
+                if wait_s >= _SLOW_VOTER_WAIT_S:
+                    return answers
             await asyncio.sleep(wait_s)
-            wait_s = min(2 * wait_s, ASK_AGAIN_S[1])
+            wait_s = min(2 * wait_s, longest_wait_s)
 
-    def _act_on(self, comparison: Comparison, digest: Digest, differing: list[DigestAnswer]) -> None:
-        """Record that this node's state is wrong, or clear earlier findings, or only raise an alarm.
-
-        Args:
-            differing: The answers of the voters whose digests differ from this node's.
-        """
+    def _act_on(self, comparison: Comparison, digest: Digest, answers: Mapping[NodeId, DigestAnswer | None]) -> None:
+        """Record that this node's state is wrong, or clear earlier findings, or only raise an alarm."""
+        differing_answers = [answer for node in comparison.differing if (answer := answers[node])]
         self.last = comparison
-        parts_of_nodes = [digest.parts, *(answer.parts for answer in differing)]
+        parts_of_nodes = [digest.parts, *(answer.parts for answer in differing_answers)]
         difference = comparison.difference + in_parts(differing_parts(parts_of_nodes))
-        runs_other_code = any(one.version != self._machine.version for one in differing)
-        if runs_other_code and not (comparison.is_in_majority or self.damage.note.is_copy):
+        if self._is_explained_by_deploy(comparison, differing_answers):
             cause = "the nodes run different code, so an edited command is the likely cause"
             self._disagree(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
             return
@@ -419,6 +447,14 @@ class Scrub:
             self.damage.acquit(digest.findings, equals_majority=comparison.is_in_majority)
         self._update_disagreement(comparison, difference)
 
+    def _is_explained_by_deploy(self, comparison: Comparison, differing_answers: list[DigestAnswer]) -> bool:
+        """Return whether this node escapes blame because a differing voter runs another version of the application.
+
+        A node in the majority needs no such excuse. A copy gets none, because it is suspect from the start.
+        """
+        runs_other_code = any(answer.version != self._machine.version for answer in differing_answers)
+        return runs_other_code and not comparison.is_in_majority and not self.damage.note.is_copy
+
     def _is_wrong(self, comparison: Comparison) -> bool:
         """Return whether this node's state counts as wrong.
 
@@ -427,11 +463,19 @@ class Scrub:
         """
         if comparison.has_majority and not comparison.is_in_majority:
             return True
-        may_be_confirmed = comparison.equal or (comparison.missing and self.damage.may_blame)
-        return self.damage.note.is_copy and bool(comparison.differing) and not may_be_confirmed
+        if not self.damage.note.is_copy or not comparison.differing:
+            return False
+        if comparison.equal:
+            return False
+        awaits_missing_voter = bool(comparison.missing) and self.damage.may_blame
+        return not awaits_missing_voter
 
     def _update_disagreement(self, comparison: Comparison, difference: str) -> None:
-        """Raise the alarm if a difference is not settled by blaming one side, and end it once a majority agrees."""
+        """Raise the alarm `state_differs` for a difference that is not settled, and end it once a majority agrees.
+
+        If digests prove damage, any majority settles a difference, because the minority leaves service.
+        Otherwise no node leaves service, so the difference is settled only for the nodes in the majority.
+        """
         if self.damage.may_blame:
             is_settled = comparison.has_majority
             why = ", and no majority agrees, so it is not known which state is right"
@@ -469,7 +513,9 @@ class Scrub:
 
 def _is_confirmed(comparison: Comparison) -> bool:
     """Return whether another voter has this node's state, or there is none to compare it with."""
-    return comparison.is_in_majority or bool(comparison.equal) or not (comparison.differing or comparison.missing)
+    if comparison.is_in_majority or comparison.equal:
+        return True
+    return not comparison.differing and not comparison.missing
 
 
 async def _until_over(digest: Digest) -> None:

@@ -42,12 +42,14 @@ logger = logging.getLogger("raft_engine.node")
 
 async def plan_last_snapshot(raft: Raft, machine: ServiceMachine) -> None:
     """Let an engine that is about to be stopped end with a snapshot, unless it takes snapshots only on request."""
-    if raft.config.snapshot_logs_since_last:
-        raft._running.last_work = partial(_save, machine)  # noqa: SLF001 (not for applications)
-        seen = raft.metrics()
-        goal = seen.last_log if seen.leader else seen.committed
-        with suppress(RaftError):
-            await raft.wait(CATCH_UP_S).applied_index_at_least(goal.index)
+    if not raft.config.snapshot_logs_since_last:
+        return
+    raft._running.last_work = partial(_save, machine)  # noqa: SLF001 (not for applications)
+    metrics = raft.metrics()
+    # Without a leader no further entry is committed, so waiting for the rest of the log would be in vain.
+    last_to_apply = metrics.last_log if metrics.leader else metrics.committed
+    with suppress(RaftError):
+        await raft.wait(CATCH_UP_S).applied_index_at_least(last_to_apply.index)
 
 
 async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
@@ -62,22 +64,33 @@ async def _save(machine: ServiceMachine, engine: RunningEngine) -> None:
         return
     if isinstance(engine.snapshots, SnapshotFiles) and await in_thread(engine.snapshots.is_newest_missing):
         newest = None
-    covered = newest.last_log_id if newest else BEFORE_LOG
+    last_in_snapshot = newest.last_log_id if newest else BEFORE_LOG
     applied, membership = position
     deadline = time.monotonic() + LIMIT_S
     try:
         if isinstance(machine, DurableStateMachine):
             await in_thread(machine.make_durable)
-        elif applied > covered and _is_only_in_memory(machine):
-            async with asyncio.timeout(LIMIT_S):
-                chunks = _unless_empty(machine, await _view(machine))
-                first = await in_thread(next, chunks, None)  # a generator may do all its work here
-            _check_snapshot_is_safe(machine)
-            # This step is outside the timeout, and `_until` ends it from within. A thread that was
-            # abandoned here could replace a file after another process has taken over the directory.
-            await in_thread(engine.snapshots.build, applied, membership, _until(deadline, prefixed(first, chunks)))
+        elif applied > last_in_snapshot and _is_only_in_memory(machine):
+            chunks = await _begin_snapshot(machine)
+            # The thread ends itself at the deadline. `asyncio.timeout` would only abandon it, and it could
+            # then replace a file after another process has taken over the directory.
+            await in_thread(engine.snapshots.build, applied, membership, _until(deadline, chunks))
     except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
         _warn_of_no_snapshot(error)
+
+
+async def _begin_snapshot(machine: ServiceMachine) -> Iterator[bytes]:
+    """Return the chunks of a snapshot, of which the first is already computed. No file is written yet.
+
+    Raises:
+        TimeoutError: The first chunk took longer than `LIMIT_S`.
+        SnapshotDeferred: The log is safer, or the state machine gave no data.
+    """
+    async with asyncio.timeout(LIMIT_S):
+        chunks = _failing_if_empty(machine, await _view(machine))
+        first = await in_thread(next, chunks, None)  # a generator may do all its work here
+    _check_snapshot_is_safe(machine)
+    return prefixed(first, chunks)
 
 
 def _is_only_in_memory(machine: ServiceMachine) -> bool:
@@ -107,13 +120,14 @@ def _warn_of_no_snapshot(error: Exception) -> None:
 
 async def _view(machine: StateMachine) -> Iterator[bytes]:
     """Call `snapshot` on the loop or in a thread, as a running engine would."""
-    if not (isinstance(machine, MayTakeLong) and machine.may_take_long()):
-        with suppress(NeedsThread):
+    may_take_long = isinstance(machine, MayTakeLong) and machine.may_take_long()
+    if not may_take_long:
+        with suppress(NeedsThread):  # the state machine refuses to run on the loop, so the call is repeated below
             return iter(machine.snapshot())
     return iter(await in_thread(machine.snapshot))
 
 
-def _unless_empty(machine: ServiceMachine, chunks: Iterator[bytes]) -> Iterator[bytes]:
+def _failing_if_empty(machine: ServiceMachine, chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Yield the chunks, and fail if the application has added no byte, because its `snapshot` may be a stub."""
     if machine.keys.key_count:
         yield next(chunks)  # the keys of raftctl
@@ -128,6 +142,7 @@ def _unless_empty(machine: ServiceMachine, chunks: Iterator[bytes]) -> Iterator[
 
 
 def _until(deadline: float, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the chunks, and raise `SnapshotDeferred` once the deadline has passed."""
     for chunk in chunks:
         if time.monotonic() > deadline:
             raise SnapshotDeferred(f"writing took more than {LIMIT_S:g} s")

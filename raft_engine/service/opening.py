@@ -14,7 +14,7 @@ from pathlib import Path
 from raft_engine.common.threads import in_daemon_thread
 from raft_engine.config import Config
 from raft_engine.errors import Damaged, WrongDirectory
-from raft_engine.node_config import SCRUB_INTERVAL_S
+from raft_engine.node_config import SCRUB_INTERVAL_S, NodeConfig
 from raft_engine.server.node import Node
 from raft_engine.service.addresses import add_management_addresses, differing_addresses
 from raft_engine.service.engine_thread import EngineThread
@@ -127,22 +127,10 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
     config = node_config_of(given)
     members = config.bootstrap or {}
     host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
-    try:
-        node = await Node.open(config, host)
-    except Damaged as error:
-        steps = steps_of(error.hint)
-        suggests_serve_stopped = any(step.command == tuple(SERVE_STOPPED.split()) for step in steps)
-        if not suggests_serve_stopped:
-            raise
-        # An application cannot run `serve` with its engine stopped, so suggest a new incarnation instead.
-        before_first_command = takewhile(lambda step: not step.command, steps)
-        hint = Hint(*before_first_command, NEW_INCARNATION_HINT)
-        raise with_hint(error, for_node(hint, config.node_id)) from error
+    node = await _open_node(config, host)
     try:
         await _wait_for_cluster(node, members, wait_s)
-        why = host.exclusion()
-        if why is not None and why.code == "data_elsewhere":
-            raise WrongDirectory(why.detail, path=str(config.data_dir), hint=why.hint)  # noqa: TRY301 (the node is closed)
+        _refuse_if_data_is_elsewhere(host, config.data_dir)
     except BaseException:
         await node.close()
         raise
@@ -151,8 +139,34 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
         logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
     if any(address.management for address in members.values()):
         secured = {member: node.tls.secured(address) for member, address in members.items()}
-        raft.on_leader_change(functools.partial(add_management_addresses, raft, secured), lambda _term: None)
+        add_addresses = functools.partial(add_management_addresses, raft, secured)
+        raft.on_leader_change(add_addresses, lambda _term: None)  # there is nothing to do when leadership ends
     return raft
+
+
+async def _open_node(config: NodeConfig, host: ApplicationHost) -> Node:
+    """Open the node. If its directory is damaged, give advice that an application can follow.
+
+    The usual advice may be to run `serve` with the engine stopped, which an application cannot do. The steps
+    from the first command on are then replaced by the advice to start a new incarnation.
+    """
+    try:
+        return await Node.open(config, host)
+    except Damaged as error:
+        steps = steps_of(error.hint)
+        suggests_serve_stopped = any(step.command == tuple(SERVE_STOPPED.split()) for step in steps)
+        if not suggests_serve_stopped:
+            raise
+        before_first_command = takewhile(lambda step: not step.command, steps)
+        hint = Hint(*before_first_command, NEW_INCARNATION_HINT)
+        raise with_hint(error, for_node(hint, config.node_id)) from error
+
+
+def _refuse_if_data_is_elsewhere(host: ApplicationHost, data_dir: Path) -> None:
+    """Raise `WrongDirectory` if the node is excluded from its cluster with the code `data_elsewhere`."""
+    exclusion = host.exclusion()
+    if exclusion is not None and exclusion.code == "data_elsewhere":
+        raise WrongDirectory(exclusion.detail, path=str(data_dir), hint=exclusion.hint)
 
 
 async def _wait_for_cluster(node: Node, members: Mapping[NodeId, NodeAddress], wait_s: float | None) -> None:

@@ -5,6 +5,8 @@ that they take, so that they cannot slow down the node's writes much.
 
 A *timed* query waits for a lock or a queue. Its result can also change without an entry, because a
 lease expires. Timed queries are short, and have a `QueryWatch` of their own.
+
+A *run* executes one query, and a *pass* goes over all waiting queries. Throughout, `data` is an encoded query.
 """
 
 from __future__ import annotations
@@ -41,6 +43,9 @@ whenever a timed query has answered a caller. So a lock can pass from holder to 
 RUNS_MAX: Final = 65_536
 """The most queries whose latest run is remembered."""
 
+_Outcome = Reply | Exception | None
+"""What ends a caller's wait: a new result, the query's error, or None if this node may miss changes."""
+
 
 class _Waiting(NamedTuple):
     """A waiting caller: the fingerprint of the result that it has, and the leader and applied index when it came."""
@@ -65,8 +70,8 @@ class QueryWatch:
         self._machine = machine
         self._results = results
         self._is_timed = is_timed
-        self._waiting: dict[bytes, dict[asyncio.Future[Reply | Exception | None], _Waiting]] = {}
-        """The callers of each encoded query, by their futures. A future gets None to end the wait without a change."""
+        self._waiting: dict[bytes, dict[asyncio.Future[_Outcome], _Waiting]] = {}
+        """The callers of each encoded query, by their futures."""
         self._runs: dict[int, tuple[int, int]] = {}
         """The applied index and the hash of the result at the latest run of each query, by the query's hash.
         This is kept after the callers have left, so that the query need not run when they poll again.
@@ -87,37 +92,43 @@ class QueryWatch:
         Raises:
             RaftError: This node cannot run the query.
         """
-        changed: asyncio.Future[Reply | Exception | None] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[_Outcome] = asyncio.get_running_loop().create_future()
         callers = self._waiting.setdefault(data, {})
-        callers[changed] = _Waiting(fingerprint(unless), self._leader(), self._applied(), may_take_long)
+        caller = _Waiting(fingerprint(unless), self._leader(), self._applied(), may_take_long)
+        callers[future] = caller
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="raft-queries")
-        elif not (self._is_timed or self._is_current(data, callers[changed])):
-            self._results.wake()
+        elif not self._is_timed and not self._is_current(data, caller):
+            self._results.wake()  # begin a pass without waiting for an entry; timed queries run regularly anyway
         try:
-            await asyncio.wait([changed], timeout=wait_s)
-            # Wait for a run in progress. Otherwise a query that takes longer than a poll would never answer.
-            while self._running == data and not (changed.done() or self._is_timed):
-                await asyncio.wait([changed], timeout=CHECK_S)
+            await asyncio.wait([future], timeout=wait_s)
+            if not self._is_timed:
+                # Wait for a run in progress. Otherwise a query that takes longer than `wait_s` would never answer.
+                while self._running == data and not future.done():
+                    await asyncio.wait([future], timeout=CHECK_S)
         finally:
-            del callers[changed]
+            del callers[future]
             if not callers:
                 del self._waiting[data]
-            if not self._waiting and self._task is not None:
+            if not self._waiting and self._task is not None:  # the last caller ends the task
                 self._task.cancel()
-                self._task = self._running = None
+                self._task = None
+                self._running = None
                 self._results.unwatch()
-        reply = changed.result() if changed.done() else None
-        if isinstance(reply, Exception):
-            raise reply
-        return reply or Reply(unless)
+        outcome = future.result() if future.done() else None
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome or Reply(unless)
 
     def _applied(self) -> int:
         return self._machine().inner_applied.index
 
     def _leader(self) -> NodeId | None:
-        seen = outline_of(self._raft)
-        return None if isinstance(seen, RaftMetrics) and seen.state is ServerState.SHUTDOWN else seen.leader
+        """Return the leader, or None if there is none or this node's engine is shut down."""
+        outline = outline_of(self._raft)
+        if isinstance(outline, RaftMetrics) and outline.state is ServerState.SHUTDOWN:
+            return None
+        return outline.leader
 
     def _is_current(self, data: bytes, caller: _Waiting) -> bool:
         """Return whether the caller has the result of the latest run, and no entry was applied since that run."""
@@ -126,7 +137,10 @@ class QueryWatch:
         return self._runs.get(hash(data)) == (self._applied(), hash(caller.fingerprint))
 
     def _pause(self, seconds: float) -> None:
-        """Add to the pause before the next query. A pause may begin up to `CREDIT_S` in the past."""
+        """Add to the pause before the next query.
+
+        Up to `CREDIT_S` of the time since the previous pause ended counts towards this one.
+        """
         begins_at = max(self._pause_until, time.monotonic() - CREDIT_S)
         self._pause_until = begins_at + min(seconds, PAUSE_MAX_S)
 
@@ -140,28 +154,34 @@ class QueryWatch:
             await asyncio.sleep(self._pause_until - time.monotonic())
             woken = self._results.watch()
             leader = self._leader()
-            spent_s = 0.0
-            if len(self._runs) > RUNS_MAX:
-                self._runs.clear()
-            for data in self._stalest_first():
-                spent_s += await self._answer(data)
-                if not self._is_timed:  # timed queries are short, and pause together
-                    await asyncio.sleep(self._pause_until - time.monotonic())
-            self._pause(PAUSE_MIN_S)
-            # Wait for an entry. Without one, run again only for timed queries, or after a change of the leader.
+            spent_s = await self._pass_over_queries()
+            # Wait for an entry. Without one, pass again only for timed queries, or after a change of the leader.
             check_every_s = min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)
             while not await wait_set(woken, check_every_s):
                 if self._is_timed or self._leader() != leader:
                     break
+
+    async def _pass_over_queries(self) -> float:
+        """Answer the callers of each waiting query, and return the time that the queries took."""
+        if len(self._runs) > RUNS_MAX:
+            self._runs.clear()
+        spent_s = 0.0
+        for data in self._stalest_first():
+            spent_s += await self._answer(data)
+            if not self._is_timed:  # timed queries are short, so they pause only after the whole pass
+                await asyncio.sleep(self._pause_until - time.monotonic())
+        self._pause(PAUSE_MIN_S)
+        return spent_s
 
     async def _answer(self, data: bytes) -> float:
         """Run a query if its result may have changed, and answer its callers. Return the time that this took."""
         callers = dict(self._waiting.get(data, {}))
         applied = self._applied()
         members = outline_of(self._raft).membership.membership.nodes
-        new_fingerprint = None
-        spent_s = 0.0
-        reply: Reply | Exception | None = None
+        if all(self._is_current(data, caller) for caller in callers.values()):
+            self._settle_callers(callers, applied, reply=None, new_fingerprint=None)
+            return 0.0
+
         may_take_long = any(caller.may_take_long for caller in callers.values())
         clock = time.monotonic if may_take_long else time.thread_time  # an application's query may block
 
@@ -170,21 +190,25 @@ class QueryWatch:
             result = machine.raft_query(data, members)
             return result, fingerprint(result.value), clock() - begun
 
-        if not all(self._is_current(data, caller) for caller in callers.values()):
-            self._running = data
-            try:
-                reply, new_fingerprint, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
-                self._runs[hash(data)] = applied, hash(new_fingerprint)
-            except Exception as error:  # noqa: BLE001 (raised in the callers, and the other queries go on)
-                reply = error
-            self._running = None
-            self._pause(spent_s * BUSY_PAUSE + (PAUSE_MIN_S if may_take_long else 0))
+        reply: Reply | Exception
+        new_fingerprint: bytes | None
+        self._running = data
+        try:
+            reply, new_fingerprint, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
+            self._runs[hash(data)] = applied, hash(new_fingerprint)
+        except Exception as error:  # noqa: BLE001 (raised in the callers, and the other queries go on)
+            reply = error
+            new_fingerprint = None
+            spent_s = 0.0
+        self._running = None
+        thread_change_s = PAUSE_MIN_S if may_take_long else 0
+        self._pause(spent_s * BUSY_PAUSE + thread_change_s)
         self._settle_callers(callers, applied, reply, new_fingerprint)
         return spent_s
 
     def _settle_callers(
         self,
-        callers: dict[asyncio.Future[Reply | Exception | None], _Waiting],
+        callers: dict[asyncio.Future[_Outcome], _Waiting],
         applied: int,
         reply: Reply | Exception | None,
         new_fingerprint: bytes | None,
@@ -198,13 +222,13 @@ class QueryWatch:
                 caller lacks the reply.
         """
         leader = self._leader()
-        applied = min(applied, self._applied())
-        for changed, caller in callers.items():
+        applied = min(applied, self._applied())  # a new engine may have started during the run
+        for future, caller in callers.items():
             has_lost_leader = leader is None or leader != caller.leader
             is_replaying = applied < caller.applied  # a new engine has not reached the caller's state yet
             if has_lost_leader or is_replaying:
-                settle(changed, None)
+                settle(future, None)
             elif reply is not None and new_fingerprint != caller.fingerprint:
-                settle(changed, reply)
+                settle(future, reply)
                 if self._is_timed:
                     self._pause_until = 0.0  # gives the watch its full `CREDIT_S` again

@@ -28,14 +28,15 @@ def load_class(name: str) -> MachineSource:
     Raises:
         ConfigError: The class cannot be imported, or is not a state machine.
     """
-    if name != "Shared":
-        module, _, path = name.partition(":")
-        if not (module and path) or "/" in name:
-            raise ConfigError(f"--state-machine {name!r} is neither MODULE:CLASS, such as shop.state:Shop, nor Shared")
+    if name == "Shared":
+        full_name = SHARED
+    else:
+        _check_form(name)
+        full_name = name
         if not sys.flags.safe_path:
             sys.path.insert(0, os.getcwd())  # noqa: PTH109 (a string is needed)
     try:
-        loaded = pkgutil.resolve_name(SHARED if name == "Shared" else name)
+        loaded = pkgutil.resolve_name(full_name)
     except Exception as error:
         problem = f"--state-machine {name} cannot be loaded: {type(error).__name__}: {error}"
         if isinstance(error, ImportError):
@@ -44,6 +45,13 @@ def load_class(name: str) -> MachineSource:
     if not isinstance(loaded, type) or not all(hasattr(loaded, method) for method in _METHODS):
         raise ConfigError(f"--state-machine {name} is not a class derived from Replicated, or with {', '.join(_METHODS)}")
     return loaded
+
+
+def _check_form(name: str) -> None:
+    """Raise `ConfigError` unless `name` has the form `MODULE:CLASS`."""
+    module_name, _, class_name = name.partition(":")
+    if not module_name or not class_name or "/" in name:
+        raise ConfigError(f"--state-machine {name!r} is neither MODULE:CLASS, such as shop.state:Shop, nor Shared")
 
 
 def state_kind_named(name: str) -> StateKind:

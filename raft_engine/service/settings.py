@@ -20,6 +20,7 @@ from raft_engine.node_config import (
     read_tls,
     setting_path,
 )
+from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
@@ -58,27 +59,22 @@ def node_config_of(given: Arguments) -> NodeConfig:
         for member, address in given.members.items()
     }
     listen = check_host_port(given.management, "management") if given.management else ""
-    tls = None
-    if given.tls is not None:
-        written = {name: str(value) if isinstance(value, Path) else value for name, value in given.tls.items()}
-        tls = read_tls({"tls": written}, base, given.cluster)
-    own = members[node_id]
-    if listen and not own.management and host_name(listen) not in {"0.0.0.0", "::"}:  # noqa: S104 (left out)
-        scheme = "https" if tls is not None and tls.mode == "require" else "http"
-        own = members[node_id] = NodeAddress(own.raft, f"{scheme}://{listen}")
-    if own.management:
-        check_management_url(own.management, "members.management")
+    tls = _tls_settings(given, base)
+    advertised = _with_management_url(members[node_id], listen, tls)
+    members[node_id] = advertised
+    if advertised.management:
+        check_management_url(advertised.management, "members.management")
     tokens_file = None if given.tokens is None else setting_path(str(given.tokens), "tokens", base)
     security, alarms = read_security(
-        listen, own.management, list(given.allowed_hosts), list(given.trusted_proxies), tokens_file, tls, section=""
+        listen, advertised.management, list(given.allowed_hosts), list(given.trusted_proxies), tokens_file, tls, section=""
     )
     config = NodeConfig(
         cluster=given.cluster,
         node_id=node_id,
         data_dir=Path(given.directory),
         listen_management=listen,
-        listen_raft=own.raft,
-        advertise=own,
+        listen_raft=advertised.raft,
+        advertise=advertised,
         bootstrap=members,
         raft=given.config or Config(),
         state_machine="disk",
@@ -89,11 +85,30 @@ def node_config_of(given: Arguments) -> NodeConfig:
         tls=tls,
         tokens_file=tokens_file,
     )
-    return msgspec.structs.replace(config, alarms=(*alarms, *_accepted_risks(config, given.insecure_allow_plaintext)))
+    risk_alarms = _accepted_risks(config, given.insecure_allow_plaintext)
+    return msgspec.structs.replace(config, alarms=(*alarms, *risk_alarms))
+
+
+def _tls_settings(given: Arguments, base: Path) -> TlsSettings | None:
+    """Read the argument `tls` as if it were the table `[tls]` of node.toml, in which paths are strings."""
+    if given.tls is None:
+        return None
+    table = {name: str(value) if isinstance(value, Path) else value for name, value in given.tls.items()}
+    return read_tls({"tls": table}, base, given.cluster)
+
+
+def _with_management_url(address: NodeAddress, listen: str, tls: TlsSettings | None) -> NodeAddress:
+    """Return this node's address. If it lacks a management URL, derive one from the `host:port` of the endpoint."""
+    if not listen or address.management:
+        return address
+    if host_name(listen) in {"0.0.0.0", "::"}:  # noqa: S104 (a wildcard names no host that clients could call)
+        return address
+    scheme = "https" if tls is not None and tls.mode == "require" else "http"
+    return NodeAddress(address.raft, f"{scheme}://{listen}")
 
 
 def _accepted_risks(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
-    """Return an alarm for each thing that other machines can do without credentials.
+    """Return the alarms about what other machines can do without encryption or credentials.
 
     A raft port without TLS needs no consent, so that a first program runs without certificates.
 
@@ -102,25 +117,29 @@ def _accepted_risks(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
     """
     exposure = config.exposure
     endpoint = f"management={config.listen_management!r}"
-    plaintext = f"{endpoint} can be reached from other machines, without encryption"
-    anyone = f"every client that reaches {endpoint} has all permissions"
-    if exposure.plaintext_management and not is_accepted:
-        raise ConfigError(
-            f"{plaintext}; pass tls=…, listen on 127.0.0.1, or accept the risk with insecure_allow_plaintext=True"
-        )
-    if exposure.admits_anyone and not is_accepted:
-        raise ConfigError(f"{anyone}; pass tokens=FILE")
-    risks = []
+    plaintext_risk = f"{endpoint} can be reached from other machines, without encryption"
+    anyone_risk = f"every client that reaches {endpoint} has all permissions"
+    if not is_accepted:
+        if exposure.plaintext_management:
+            raise ConfigError(
+                f"{plaintext_risk}; pass tls=…, listen on 127.0.0.1, or accept the risk with insecure_allow_plaintext=True"
+            )
+        if exposure.admits_anyone:
+            raise ConfigError(f"{anyone_risk}; pass tokens=FILE")
+
+    unencrypted = []
     if exposure.plaintext_raft:
-        risks.append(
+        unencrypted.append(
             f"every process that reaches {config.listen_raft} can read and change all data: there is no TLS between the members"
         )
     if exposure.plaintext_management:
-        risks.append(
-            plaintext if exposure.has_tokens else f"{plaintext} and without tokens: every client has all permissions"
-        )
-    hint = "open the engine with tls=…, or use a network that only members reach"
-    alarms = [Alarm("insecure_plaintext", "; ".join(risks), hint)] if risks else []
+        no_tokens = "" if exposure.has_tokens else " and without tokens: every client has all permissions"
+        unencrypted.append(plaintext_risk + no_tokens)
+
+    alarms = []
+    if unencrypted:
+        hint = "open the engine with tls=…, or use a network that only members reach"
+        alarms.append(Alarm("insecure_plaintext", "; ".join(unencrypted), hint))
     if exposure.admits_anyone:
-        alarms.append(Alarm("insecure_anyone", anyone, "pass tokens=FILE, and leave out insecure_allow_plaintext"))
+        alarms.append(Alarm("insecure_anyone", anyone_risk, "pass tokens=FILE, and leave out insecure_allow_plaintext"))
     return alarms

@@ -181,7 +181,7 @@ class ServiceMachine:
             self._served.raft_prepare()
         self._keys_file = keys_file
         self._results = results
-        self._loop_thread = get_ident() if views_in_thread else None
+        self._loop_thread_id = get_ident() if views_in_thread else None
         """The thread that `_raise_if_on_loop` keeps slow steps off, or None if they may run in any thread."""
         self.keys = OperatorKeys(self._take_content, views_in_thread=views_in_thread)
         self._gate = Lock()
@@ -230,19 +230,23 @@ class ServiceMachine:
         takes_long = self._served is not None and (
             self._served.raft_is_upgrading() or any(len(entry.record) > LARGE_BYTES for entry in entries)
         )
-        if takes_long or self._turn.locked() or self._gate.locked():
+        may_wait_for_gate = self._turn.locked() or self._gate.locked()
+        if takes_long or may_wait_for_gate:
             self._raise_if_on_loop()
         if raftctl_positions:
             results = self._apply_with_raftctl_entries(entries, raftctl_positions)
         else:
-            results = self._give(entries)
+            results = self._apply_to_inner(entries)
         self.keys.last_applied = entries[-1].log_id
         if self._results is not None and self._results.are_wanted:
             self._results.note(entries, results)
         return results
 
     def _apply_with_raftctl_entries(self, entries: Sequence[Entry], positions: list[int]) -> Sequence[object]:
-        """Apply a batch in pieces, each of which ends with one of raftctl's entries at `positions`."""
+        """Apply a batch in pieces, each of which ends with one of raftctl's entries at `positions`.
+
+        The application gets a blank entry in place of raftctl's, and its result for that entry is replaced.
+        """
         self._raise_if_on_loop()  # a digest takes long, and so does writing the file of the keys
         results: list[object] = []
         start = 0
@@ -250,48 +254,58 @@ class ServiceMachine:
             entry = entries[at]
             blank = make_entry(entry.term, entry.node_id, entry.index, EntryKind.BLANK, b"")
             piece = [*entries[start:at], blank]
-            if entry.data == MARK_DATA:  # the digest covers the state after the piece
-                results += self._give(piece)
+            if entry.data == MARK_DATA:  # a request for a digest, which covers the state after the piece
+                results += self._apply_to_inner(piece)
                 results[-1] = None
                 self._mark_digest(entry.log_id)
-            else:
+            else:  # a write of keys, which must be saved before the application records the piece as applied
                 key_result = self._apply_key_write(entry)
-                results += self._give(piece)
+                results += self._apply_to_inner(piece)
                 results[-1] = key_result
             start = at + 1
         if start < len(entries):
-            results += self._give(entries[start:])
+            results += self._apply_to_inner(entries[start:])
         return results
 
-    def _give(self, entries: Sequence[Entry]) -> Sequence[object]:
+    def _apply_to_inner(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Let the application apply entries, and note if that was slow."""
         with self._gate:
             begun = monotonic()
             results = self.inner.apply(entries)
             self.inner_applied = entries[-1].log_id
-        if (took_s := monotonic() - begun) > SLOW_S and not self._is_built_in:
-            self._slow_until = max(self._slow_until, monotonic() + (took_s / SLOW_S) ** 3)
+        took_s = monotonic() - begun
+        if took_s > SLOW_S and not self._is_built_in:
+            slow_for_s = (took_s / SLOW_S) ** 3  # `is_slow` explains the cube
+            self._slow_until = max(self._slow_until, monotonic() + slow_for_s)
         return results
 
     async def look(self, function: Callable[[Any], T]) -> T:
         """Call `function` with the application's state machine while no entry is applied. Return
         its result.
 
-        The function runs on the event loop, unless the state machine is slow, the function is an
-        `InThread`, or another thread is using the state.
+        The function runs on the event loop, except in these cases:
+
+            the function is                        it runs in a thread
+            a plain function                       if the state machine is slow
+            an `InThread`                          always
+            an `InThread` whose `unless` is true   if the state machine is slow, and entries are applied in a thread
+
+        Any function also runs in a thread if another thread is using the state.
         """
         if not isinstance(function, InThread):
             needs_thread = self.is_slow
-        elif function.unless():
-            # `unless` asks for the loop: the function may use objects of the loop's thread, as commands
-            # may. So it moves to a thread only if the commands have moved too, and it first waits out a
-            # snapshot or digest.
+        elif not function.unless():
+            needs_thread = True
+        else:
+            # The function may use objects that belong to the loop's thread, just as commands may. So it leaves
+            # the loop only if the commands have left it, and it waits for a snapshot or digest to release the gate.
             needs_thread = self.is_slow and getattr(self, "may_take_long", _never)()
             if self._gate.locked():
                 await self._wait_for_gate()
-        else:
-            needs_thread = True
-        if needs_thread or not self._gate.acquire(blocking=False):
+        if needs_thread:
+            return await self._look_in_thread(function)
+        has_gate = self._gate.acquire(blocking=False)
+        if not has_gate:
             return await self._look_in_thread(function)
         try:
             return function(self.inner)
@@ -315,7 +329,7 @@ class ServiceMachine:
     def _end_turn(self, work: asyncio.Future[Any]) -> None:
         self._turn.release()
         if not work.cancelled():
-            work.exception()  # the caller may be gone
+            work.exception()  # retrieve it, or asyncio would log it if the caller is gone
 
     def _raise_if_on_loop(self) -> None:
         """Keep a step that may take long off the event loop, if the state machine may be used in threads.
@@ -324,7 +338,7 @@ class ServiceMachine:
             NeedsThread: The caller is on the event loop. The engine catches this, and repeats its call
                 of `apply` or `snapshot` in a thread.
         """
-        if get_ident() == self._loop_thread:
+        if get_ident() == self._loop_thread_id:
             raise NeedsThread
 
     def _apply_key_write(self, entry: Entry) -> object:
@@ -340,7 +354,8 @@ class ServiceMachine:
 
         Such an application does not replay the log after a restart, so the keys would be lost.
         """
-        if isinstance(self.inner, DurableStateMachine) or self.inner.applied() != BEFORE_LOG:
+        stores_own_state = isinstance(self.inner, DurableStateMachine) or self.inner.applied() != BEFORE_LOG
+        if stores_own_state:
             with disk_errors("saving the keys of raftctl", self._keys_file):
                 Files().replace(self._keys_file, self.keys.to_bytes())
 
@@ -358,7 +373,7 @@ class ServiceMachine:
     def _take_content(self, parts: dict[str, str]) -> tuple[LogId, Iterator[bytes]]:
         """Return the application's state, and the last entry that the state includes."""
         with self._gate:
-            return self.inner_applied, _compared(self.inner, parts)
+            return self.inner_applied, _bytes_to_compare(self.inner, parts)
 
     def snapshot(self) -> Iterator[bytes]:
         self._raise_if_on_loop()
@@ -372,8 +387,9 @@ class ServiceMachine:
         rest = iter(chunks)
         first = next(rest, None)
         if first is not None and first.startswith(MARK):
-            self.keys.restore(iter([first[len(MARK) :]]), last_log_id)
-            first = next(rest, None)
+            keys_chunk = first[len(MARK) :]
+            self.keys.restore(iter([keys_chunk]), last_log_id)
+            first = next(rest, None)  # the application's first chunk
         else:
             self.keys.forget(last_log_id)
         self._save_keys()
@@ -399,14 +415,16 @@ def _is_from_raftctl(blank: Entry) -> bool:
     return is_marked(blank) or blank.data == MARK_DATA
 
 
-def _compared(machine: StateMachine, parts: dict[str, str]) -> Iterator[bytes]:
+def _bytes_to_compare(machine: StateMachine, parts: dict[str, str]) -> Iterator[bytes]:
     """Return the bytes that the nodes compare. A supplied digest leaves out the sessions of
     `ExactlyOnce`, because equal results may have different encodings.
     """
     if isinstance(machine, ServedMachine):
         return machine.raft_content(parts)
-    own = machine.inner if isinstance(machine, ExactlyOnce) else machine
-    return iter([own.digest()]) if isinstance(own, SuppliesDigest) else machine.snapshot()
+    without_sessions = machine.inner if isinstance(machine, ExactlyOnce) else machine
+    if isinstance(without_sessions, SuppliesDigest):
+        return iter([without_sessions.digest()])
+    return machine.snapshot()
 
 
 def is_object(source: MachineSource) -> bool:
@@ -434,7 +452,7 @@ class MachineMaker:
         self._was_given_instance = is_object(source)
         self._kept: StateMachine | None = None
         """The object that all engines share, if the application may hold a reference to it."""
-        self._empty: list[bytes] | None = None
+        self._empty_snapshot: list[bytes] | None = None
         """A snapshot of that object from before its first engine, or None if none could be taken."""
         self._machine: ServiceMachine | None = None
         """The wrapper that was made for the previous engine."""
@@ -447,15 +465,22 @@ class MachineMaker:
                 emptied.
         """
         inner = self._new_or_kept()
-        # An object that reports no applied entry keeps its state only in memory. A new engine applies
-        # the entries to it again, so the object must not hold the state that the previous engine left.
-        if self._kept is not None and inner.applied() == BEFORE_LOG:
-            if self._machine is None:  # this is the first engine
-                self._empty = _content(inner)
-            elif self._machine.keys.last_applied != BEFORE_LOG or isinstance(inner, ServedMachine):
-                self._restore_empty_state(inner)
+        if self._kept is not None:
+            self._prepare_kept(inner)
         self._machine = self._wrapped(inner)
         return self._machine
+
+    def _prepare_kept(self, inner: StateMachine) -> None:
+        """Make sure that the kept object holds no entries that the new engine will apply again."""
+        stores_own_state = inner.applied() != BEFORE_LOG
+        if stores_own_state:  # the engine continues after the entry that the object reports
+            return
+        if self._machine is None:  # this is the first engine, so the object is still empty
+            self._empty_snapshot = _content(inner)
+            return
+        has_applied_entries = self._machine.keys.last_applied != BEFORE_LOG
+        if has_applied_entries or isinstance(inner, ServedMachine):
+            self._restore_empty_state(inner)
 
     def _new_or_kept(self) -> StateMachine:
         """Return the application's object, and keep it for later engines if the application may refer to it."""
@@ -472,12 +497,12 @@ class MachineMaker:
         Raises:
             ConfigError: No snapshot of that state could be taken.
         """
-        if self._empty is None:
+        if self._empty_snapshot is None:
             raise ConfigError(
                 "the engine cannot start again with the same state machine object, whose snapshot() failed when it was empty; "
                 "pass a class or function to open_raft instead of an object"
             )
-        inner.restore(iter(self._empty), BEFORE_LOG)
+        inner.restore(iter(self._empty_snapshot), BEFORE_LOG)
 
     def _wrapped(self, inner: StateMachine) -> ServiceMachine:
         self._directory.mkdir(mode=0o700, exist_ok=True)
@@ -485,10 +510,9 @@ class MachineMaker:
         wrapper = DurableServiceMachine if isinstance(inner, DurableStateMachine) else ServiceMachine
         if self._results is None:
             return wrapper(inner, keys_file)
-        may_use_threads = not self._was_given_instance or getattr(inner, "snapshot_in_thread", False)
-        return wrapper(
-            inner, keys_file, self._results, has_own_loop=not self._was_given_instance, views_in_thread=may_use_threads
-        )
+        has_own_loop = not self._was_given_instance  # an object runs on the application's event loop
+        may_use_threads = has_own_loop or getattr(inner, "snapshot_in_thread", False)
+        return wrapper(inner, keys_file, self._results, has_own_loop=has_own_loop, views_in_thread=may_use_threads)
 
     def _arguments(self) -> tuple[Path, ...]:
         """Return the arguments for the class or function. If it takes a directory, create that directory."""
@@ -496,11 +520,15 @@ class MachineMaker:
             parameters = inspect.signature(self._source).parameters.values()
         except ValueError:  # a class of an extension module has no signature
             return ()
-        needs_argument = any(item.default is item.empty and item.kind <= item.POSITIONAL_OR_KEYWORD for item in parameters)
-        if not needs_argument:
+        if not any(_is_required_positional(parameter) for parameter in parameters):
             return ()
         self._directory.mkdir(mode=0o700, exist_ok=True)
         return (self._directory,)
+
+
+def _is_required_positional(parameter: inspect.Parameter) -> bool:
+    is_positional = parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
+    return is_positional and parameter.default is parameter.empty
 
 
 def _content(machine: StateMachine) -> list[bytes] | None:
