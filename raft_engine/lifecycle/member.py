@@ -472,11 +472,11 @@ class Member:
             self._is_boot_named = True
         is_empty = self.bootstrap_state is BootstrapState.BLANK and not bootstrap.waits_to_join(self.identity)
         self._data_elsewhere = await in_thread(self.first.data_elsewhere, is_member=True) if is_empty else ""
-        await in_thread(self._open_stores)
         moved = await in_thread(read_moved, self.data_dir.path, Files())
         self._moved = {node_id: address.raft for node_id, address in moved.items()}
-        transport = self._new_transport()
+        await in_thread(self._open_stores)
         try:
+            transport = self._new_transport()
             is_active_member = self.identity.cluster_id and self.identity.has_promised and not self.identity.fenced
             if is_active_member:
                 # A voter may report that this cluster was replaced, which fences the node before it takes part.

@@ -80,6 +80,21 @@ async def test_a_node_that_stays_on_damage_can_be_wiped_and_started(files, patte
         await node.close()
 
 
+async def test_the_engine_starts_once_a_damaged_file_of_addresses_is_removed(files):
+    await run_once(files)
+    addresses = files.directory(1) / "addresses.json"
+    node = await open_node(files, starts_engine=False)
+    try:
+        addresses.write_text("{")
+        with pytest.raises(Damaged, match="addresses of moved members"):
+            await node.start_raft()
+        addresses.unlink()
+        await node.start_raft()
+        await node.raft.wait().state(ServerState.LEADER)
+    finally:
+        await node.close()
+
+
 @pytest.mark.parametrize("is_foreign", [False, True], ids=["outdated", "foreign"])
 async def test_a_wrong_vote_is_blamed_and_never_kept(files, is_foreign):
     vote = files.directory(1) / "hard_state"
