@@ -211,8 +211,13 @@ def _has_voter(membership: Membership | None, peer: PeerId) -> bool:
     return membership is not None and membership.is_voter(peer)
 
 
-async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
+async def abort(cluster: str, identity: Identity, ask: Ask) -> list[NodeId]:
     """Discard the preparation on all members that prepared together with `identity`.
+
+    A silent member is no error, because a member that is gone for good is the usual reason for an abort.
+
+    Returns:
+        The members that did not answer, and so may still be prepared.
 
     Raises:
         InitializeError: A member has started.
@@ -220,14 +225,15 @@ async def abort(cluster: str, identity: Identity, ask: Ask) -> None:
     if bootstrap_state(identity) is BootstrapState.STARTED:
         raise NotAllowed(f"node {identity.node_id} belongs to a started cluster")
     if bootstrap_state(identity) is BootstrapState.BLANK:
-        return
+        return []
     members = identity.membership.nodes
     replies = _replies_among(await _ask_all(members, BootstrapQuery(cluster), ask))
     started = [node_id for node_id in _started(replies) if replies[node_id].cluster_id == identity.cluster_id]
     if started:
         detail = f"{names(started)} already started in this cluster"
         raise NotAllowed(detail, "to finish forming the cluster, repeat init with the same members")
-    await _ask_all(members, BootstrapAbort(cluster, identity.cluster_id), ask)
+    confirmations = _replies_among(await _ask_all(members, BootstrapAbort(cluster, identity.cluster_id), ask))
+    return sorted(members.keys() - confirmations.keys())
 
 
 async def identify(cluster: str, cluster_id: str, node_id: NodeId, address: str, ask: Ask) -> PeerId:

@@ -757,13 +757,13 @@ class Member:
         await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self.first.data_elsewhere)
         await self._restarted()
 
-    async def abort_init(self) -> None:
-        """Discard a preparation that was never started.
+    async def abort_init(self) -> list[NodeId]:
+        """Discard a preparation that was never started, and return the members that did not answer.
 
         Raises:
             InitializeError: The cluster has already started.
         """
-        await bootstrap.abort(self.identity.cluster, self.identity, self._ask)
+        return await bootstrap.abort(self.identity.cluster, self.identity, self._ask)
 
     async def identify(self, node_id: NodeId, address: str) -> PeerId:
         """Return the peer that answers at this raft address, with its incarnation.

@@ -200,6 +200,18 @@ async def test_abort_makes_every_member_blank_again():
     assert town.bootstrap_states() == ["started", "started", "blank"]
 
 
+async def test_abort_names_the_members_that_it_did_not_reach():
+    town = Town(1, 2, 3)
+    town.lose = {(BootstrapStart, 2), (BootstrapStart, 3)}
+    await refused(town)
+    town.lose = {(BootstrapAbort, 3)}
+    assert await bootstrap.abort(CLUSTER, town.members[1].identity, town.ask) == [3]
+    assert town.bootstrap_states() == ["blank", "blank", "prepared"]
+    town.lose = set()
+    assert await bootstrap.abort(CLUSTER, town.members[3].identity, town.ask) == []
+    assert town.bootstrap_states() == ["blank"] * 3
+
+
 async def test_abort_is_refused_once_a_member_has_started():
     town = Town(1, 2, 3)
     town.lose = {(BootstrapStart, 3)}

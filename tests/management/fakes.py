@@ -332,8 +332,9 @@ class FakeNode:
     async def init(self, members) -> None:
         await self._record("init", dict(members))
 
-    async def abort_init(self) -> None:
+    async def abort_init(self) -> list[NodeId]:
         await self._record("abort_init")
+        return [NodeId(3)]
 
     async def identify(self, node_id, raft_address) -> PeerId:
         await self._record("identify", node_id, raft_address)

@@ -526,6 +526,7 @@ async def test_init_of_a_living_cluster_is_409(node, client):
 async def test_an_init_that_never_started_can_be_forgotten(node, client):
     reply = await client.post("/v1/init", json={"abort": True})
     assert (reply.status_code, node.calls) == (200, [("abort_init",)])
+    assert "node 3 did not answer" in reply.json()["detail"]
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.wording import node_list
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.convert import address_of, runtime_config_body
@@ -126,13 +127,19 @@ async def init(call: Call, body: schema.InitRequest) -> Reply:
     async with context.lifecycle_lock:
         context.check_expectation(body.expect)
         if body.abort:
-            await context.node.member.abort_init()
-            return acted(call, "init", {"abort": True}, TriggerOutcome(True, True, "the preparation was discarded"))
+            silent = await context.node.member.abort_init()
+            return acted(call, "init", {"abort": True}, TriggerOutcome(True, True, _abort_detail(silent)))
         await context.node.member.init(members)
     has_leader = await context.wait_until(lambda metrics: metrics.leader is not None, call.wait_s)
     detail = "the cluster has a leader" if has_leader else "the cluster is initialised; no leader is known yet"
     requested: dict[str, object] = {"members": sorted(members)}
     return acted(call, "init", requested, TriggerOutcome(True, has_leader, detail, dict(requested)))
+
+
+def _abort_detail(silent: list[NodeId]) -> str:
+    if not silent:
+        return "the preparation was discarded"
+    return f"the preparation was discarded; {node_list(silent)} did not answer, so repeat the abort there"
 
 
 @routes.action(
