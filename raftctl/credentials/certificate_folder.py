@@ -557,11 +557,11 @@ class CertificateFolder:
 
 
 def _check_no_other_certificate_name(hosts: Sequence[str], stem: str, domain: str) -> None:
-    """Refuse a host of the form `node-….DOMAIN` or `client-….DOMAIN`, unless the first such host is the node's own name."""
+    """Refuse a host of the form `node-….DOMAIN` or `client-….DOMAIN`, unless it is the node's own name."""
     certificate_name = re.compile(rf"(node|client)-[^.]*\.{re.escape(domain)}")
-    named = next((host for host in hosts if certificate_name.fullmatch(owner_of(host))), None)
-    if named is not None and named != f"{stem}.{domain}":
-        raise usage(f"{named} is the name of another certificate, not of a host", "name the machine by its address")
+    for host in hosts:
+        if certificate_name.fullmatch(owner_of(host)) and host != f"{stem}.{domain}":
+            raise usage(f"{host} is the name of another certificate, not of a host", "name the machine by its address")
 
 
 def checked_domain(text: str) -> str:

@@ -181,7 +181,11 @@ def test_what_is_wrong_is_reported_before_anything_is_made(raftctl, tmp_path, mo
 
 @pytest.mark.parametrize(
     ("line", "message"),
-    [("node 1", "node 1 has no host"), ("node 1=node-2.orders", "another certificate")],
+    [
+        ("node 1", "node 1 has no host"),
+        ("node 1=node-2.orders", "another certificate"),
+        ("node 1=node-1.orders,client-admin.orders", "another certificate"),
+    ],
 )
 def test_a_node_needs_a_host_that_is_no_other_name_of_the_domain(raftctl, folder, line, message):
     assert message in raftctl(f"cert {line}", code=2).err
