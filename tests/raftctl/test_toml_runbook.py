@@ -57,6 +57,7 @@ def test_there_are_three_examples():
     ("text", "why"),
     [
         ('[[steps]]\ndo = "snapshot"\nnodez = "all"', "line 2: step 1 has an unknown key: nodez"),
+        ('\n\n[[steps]]\ndo = "snapshot"', "line 4: step 1: snapshot needs nodes"),
         ('[[steps]]\ndo = "fly"', "line 3: step 1: unknown action 'fly'"),
         ('[[steps]]\ndo = "heartbeat"\n[[steps]]\ndo = "snapshot"', "line 4: step 2: snapshot needs nodes"),
         ('[[steps]]\ndo = "heartbeat"\nrun = "true"', "step 1: heartbeat does not accept run"),
@@ -142,6 +143,12 @@ def test_a_driver_whose_commands_cannot_run_stops_no_node(cluster, raftctl):
         + '[contexts.demo.nodes.1]\ndriver = "command"\nwipe = "true"\nstop = "true && true"\nstart = "true"\n'
     )
     assert "stop of node 1: && needs a shell" in raftctl("rolling-restart --yes", code=3).err
+    assert [] == cluster.mutations
+
+
+def test_the_name_of_the_cluster_is_refused_as_a_driver(cluster, raftctl, book):
+    path = book('[[steps]]\ndo = "restart"\nnodes = "all"\ndriver = "{cluster}"')
+    assert mentions(raftctl(f"runbook run {path} --yes", code=3).err, "line 5", "driver")
     assert [] == cluster.mutations
 
 

@@ -31,7 +31,7 @@ BYTES_MAX: Final = 256 * 1024
 GROUPS: Final = ("all", "voters", "learners", "followers", "leader")
 BUILT_IN: Final = frozenset({"node", "cluster"})
 """The placeholders that are available without a parameter."""
-_STEP_HEADER: Final = re.compile(r"^\s*\[\[\s*steps\s*\]\]", re.MULTILINE)
+_STEP_HEADER: Final = re.compile(r"^[ \t]*\[\[\s*steps\s*\]\]", re.MULTILINE)
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 
 # The parts of msgspec's error messages, as in "Object missing required field `do` - at `$.steps[0]`".

@@ -166,18 +166,18 @@ class FileRunbook(Runbook):
         if learners and entry.do in {"elect", "transfer-leader"}:
             raise CtlError("config", f"{self._place_of(number, 'nodes')}: node {learners[0]} is a learner, and cannot lead")
         if entry.do == "restart":
-            self._check_drivers(session, entry, nodes, number)
+            self._check_drivers(session, observed.cluster, entry, nodes, number)
 
-    def _check_drivers(self, session: Session, entry: StepEntry, nodes: Sequence[int], number: int) -> None:
+    def _check_drivers(self, session: Session, cluster: str, entry: StepEntry, nodes: Sequence[int], number: int) -> None:
         for node in nodes:
             try:
-                check_driver(session, node, self._driver(entry, node))
+                check_driver(session, node, self._driver(entry, node, cluster))
             except CtlError as error:
                 raise CtlError("config", f"{self._place_of(number, 'driver')}: {error.message}", hint=error.hint) from error
 
-    def _driver(self, entry: StepEntry, node: int) -> str:
+    def _driver(self, entry: StepEntry, node: int, cluster: str) -> str:
         if entry.driver:
-            return entry.driver.format_map({**self.params.values, "node": node})
+            return entry.driver.format_map({**self._values(cluster), "node": node})
         return self.params.drivers.get(node, "http")
 
     def _values(self, cluster: str) -> dict[str, object]:
@@ -213,7 +213,7 @@ class FileRunbook(Runbook):
             undo=self._undo_of(entry, node),
             nodes=[node] if node else [],
             why_gone=partial(why_gone, node) if entry.do in {"drain", "restart"} else None,
-            driver=self._driver(entry, node) if restarts else "",
+            driver=self._driver(entry, node, self.state.cluster) if restarts else "",
             stops=restarts,
         )
 
@@ -322,7 +322,8 @@ class FileRunbook(Runbook):
         return str(step.do(run))
 
     def _restart_step(self, entry: StepEntry, node: int) -> Step:
-        params = RestartParams(only=[node], drivers={node: self._driver(entry, node)}, timeout_s=self._limit_s(entry))
+        driver = self._driver(entry, node, self.state.cluster)
+        params = RestartParams(only=[node], drivers={node: driver}, timeout_s=self._limit_s(entry))
         restart = RollingRestart(params)
         restart.state = self.state
         return restart.step_of(node)
