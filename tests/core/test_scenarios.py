@@ -111,6 +111,7 @@ def test_rewriting_records_what_happens(tmp_path: Path):
             "nodes 1\n----\nok\n\nquiet status\ncampain 1\n----\n",
             "line 6: 'campain' is not a word of the scenario language; did",
         ),
+        ("nodes 1\n----\nok\n\nquiet\n----\n", "line 5: 'quiet' needs a command after it"),
         ("nodes 1\n----\nok\n\ncampain 1\n----\n", "did you mean 'campaign'?"),
         ("nodes 1\n----\nok\n\ncrash 9\n----\n", "line 5: 'crash 9': '9' is not a node; there are [1]; usage: crash"),
         ("nodes 1\n----\nok\n\ncampaign 1 prevote\n----\n", "'prevote' is not expected here; did you mean 'pre-vote'?"),

@@ -679,6 +679,8 @@ def perform(cluster: Cluster, line: str) -> list[str]:
         ScenarioError: The line is invalid or cannot be done.
     """
     words = line.split()
+    if words == ["quiet"]:
+        raise ScenarioError("'quiet' needs a command after it")
     quiet = words[0] == "quiet"
     word, *rest = words[1:] if quiet else words
     if word not in WORDS:

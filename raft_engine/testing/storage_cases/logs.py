@@ -569,18 +569,20 @@ def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) ->
     readers = [threading.Thread(target=keep_reading) for _ in range(2)]
     for reader in readers:
         reader.start()
-    for first in range(11, 600, 5):
-        log.append(blanks(first, first + 4))
-        last_indexes.append(first + 4)
-        if first % 3 == 0:  # every third batch
-            log.sync()
-        if first % 50 == 1 and first > 60:  # every tenth batch
-            log.purge(log_id(1, first - 60))
-    for _ in range(50):
-        assert successful_reads.acquire(timeout=60), "no read succeeds"
-    stop.set()
-    for reader in readers:
-        reader.join()
+    try:
+        for first in range(11, 600, 5):
+            log.append(blanks(first, first + 4))
+            last_indexes.append(first + 4)
+            if first % 3 == 0:  # every third batch
+                log.sync()
+            if first % 50 == 1 and first > 60:  # every tenth batch
+                log.purge(log_id(1, first - 60))
+        for _ in range(50):
+            assert successful_reads.acquire(timeout=60), "no read succeeds"
+    finally:  # the readers would keep the process alive after a failure
+        stop.set()
+        for reader in readers:
+            reader.join()
     assert wrong == []
 
 
