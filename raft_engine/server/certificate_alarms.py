@@ -19,9 +19,14 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
     """Return the alarms of a node that uses these settings."""
     if loaded is None:
         return []
+    now = time.time()
+    return [*_settings_alarms(loaded, node_id), *_validity_alarms(loaded, node_id, now)]
+
+
+def _settings_alarms(loaded: LoadedTls, node_id: NodeId) -> list[Alarm]:
+    """Return the alarms about settings that weaken TLS, or that refuse the node's own certificate."""
     settings = loaded.settings
     alarms = []
-    now = time.time()
     if settings.mode == "allow":
         detail = "connections without TLS are accepted, so a process between two nodes can force plaintext"
         alarms.append(Alarm("tls_not_required", detail, 'set tls.mode = "require" on every node, then send SIGHUP', node_id))
@@ -33,14 +38,23 @@ def alarms_of(loaded: LoadedTls | None, node_id: NodeId) -> list[Alarm]:
         detail = f"tls.refuse lists the certificate of this node, {settings.cert}, so others refuse it, too"
         hint = Hint(run("renew it", "raftctl cert node", node_id, "--renew"), "then copy both files here")
         alarms.append(Alarm("own_certificate_refused", detail, hint, node_id))
+    return alarms
+
+
+def _validity_alarms(loaded: LoadedTls, node_id: NodeId, now: float) -> list[Alarm]:
+    """Return an alarm for each certificate on the node's path that is not valid yet, or is due for renewal."""
+    alarms = []
     path = loaded.own.path(now)
-    for one in path.certificates:
-        if now < one.not_before:
+    for certificate in path.certificates:
+        if now < certificate.not_before:
+            detail = _describe_validity(loaded, path, certificate, now)
             hint = "correct the clock of this machine, or of the machine that issued the certificate"
-            alarms.append(Alarm("certificate_not_yet_valid", _dates(loaded, path, one, now), hint, node_id))
-        elif now > one.renewal_due:
-            code = "certificate_expires" if one.is_valid_at(now) else "certificate_expired"
-            alarms.append(Alarm(code, _dates(loaded, path, one, now), _renewal(loaded, path, one, node_id), node_id))
+            alarms.append(Alarm("certificate_not_yet_valid", detail, hint, node_id))
+        elif now > certificate.renewal_due:
+            code = "certificate_expires" if certificate.is_valid_at(now) else "certificate_expired"
+            detail = _describe_validity(loaded, path, certificate, now)
+            hint = _renewal_hint(loaded, path, certificate, node_id)
+            alarms.append(Alarm(code, detail, hint, node_id))
     return alarms
 
 
@@ -52,12 +66,12 @@ def why_worse(new: LoadedTls, present: LoadedTls, management: str) -> str:
         management: The URL of the node.
     """
     now = time.time()
-    if not present.own.path(now).is_valid_at(now):
+    if not present.own.path(now).is_valid_at(now):  # no new settings can be worse than invalid ones
         return ""
     path = new.own.path(now)
-    for one in path.certificates:
-        if not one.is_valid_at(now):
-            return _dates(new, path, one, now)
+    for certificate in path.certificates:
+        if not certificate.is_valid_at(now):
+            return _describe_validity(new, path, certificate, now)
     refuse = new.settings.refuse
     if path.own.fingerprint in refuse and present.own.chain[0].fingerprint not in refuse:
         return f"tls.refuse lists the certificate in {new.settings.cert}"
@@ -69,35 +83,43 @@ def why_worse(new: LoadedTls, present: LoadedTls, management: str) -> str:
 def why_misnamed(loaded: LoadedTls | None, management: str) -> str:
     """Return why clients refuse the certificate at the URL of this node, or ""."""
     host = urlsplit(management).hostname
-    if loaded is None or host is None or not management.startswith("https:") or loaded.own.chain[0].covers(host):
+    if loaded is None or host is None or not management.startswith("https:"):
         return ""
-    names = loaded.own.chain[0].names
-    wildcard = " (a wildcard needs two labels after it)" if f"*.{host.partition('.')[2]}" in names else ""
+    certificate = loaded.own.chain[0]
+    if certificate.covers(host):
+        return ""
+    names = certificate.names
+    parent_domain = host.partition(".")[2]
+    wildcard = " (a wildcard needs two labels after it)" if f"*.{parent_domain}" in names else ""
     return (
         f"advertise.management = {management!r}, but {loaded.settings.cert} does not name {host}, "
         f"only {', '.join(names)}{wildcard}; clients will refuse it"
     )
 
 
-def _dates(loaded: LoadedTls, path: CertificatePath, one: Certificate, now: float) -> str:
+def _describe_validity(loaded: LoadedTls, path: CertificatePath, certificate: Certificate, now: float) -> str:
     """Return a sentence that compares the validity of one certificate of the path with this machine's clock."""
-    file = loaded.settings.ca if one is path.authority else loaded.settings.cert
-    if now < one.not_before:
-        when = f"is not valid before {utc(one.not_before)}"
-    elif one.is_valid_at(now):
-        when = f"expires on {utc(one.not_after)}"
+    file = loaded.settings.ca if certificate is path.authority else loaded.settings.cert
+    if now < certificate.not_before:
+        when = f"is not valid before {utc(certificate.not_before)}"
+    elif certificate.is_valid_at(now):
+        when = f"expires on {utc(certificate.not_after)}"
     else:
-        when = f"expired on {utc(one.not_after)}"
-    return f"{path.name_of(one)} in {file} {when}; this machine's clock says {utc(now)}"
+        when = f"expired on {utc(certificate.not_after)}"
+    return f"{path.name_of(certificate)} in {file} {when}; this machine's clock says {utc(now)}"
 
 
-def _renewal(loaded: LoadedTls, path: CertificatePath, one: Certificate, node_id: NodeId) -> str:
+def _renewal_hint(loaded: LoadedTls, path: CertificatePath, certificate: Certificate, node_id: NodeId) -> str:
     """Return advice on how to renew a certificate.
 
     The advice depends on whether `raftctl cert` issued it. An authority of raftctl is recognised by its only name,
     which is the cluster's domain.
     """
-    if one in path.intermediates or path.authority is None or path.authority.names != (loaded.settings.domain,):
+    has_raftctl_authority = path.authority is not None and path.authority.names == (loaded.settings.domain,)
+    if certificate in path.intermediates or not has_raftctl_authority:
         return "renew it with its issuer, which is not raftctl (the node reloads the files automatically)"
-    command = run("", "raftctl cert node", node_id, "--renew") if one is path.own else run("", "raftctl cert ca --renew")
+    if certificate is path.own:
+        command = run("", "raftctl cert node", node_id, "--renew")
+    else:
+        command = run("", "raftctl cert ca --renew")
     return Hint(command, "or use the tool that manages that file")

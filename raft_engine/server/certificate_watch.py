@@ -89,7 +89,9 @@ class CertificateWatch:
         self._settings_alarm: Alarm | None = None
         """Set while new settings are not in use, because their files cannot be used."""
         self._failing_since: float | None = None
+        """Since when the files of the present settings cannot be used, on the monotonic clock."""
         self._read_at = 0.0
+        """When the latest attempt to read the files began, on the monotonic clock."""
 
     async def check(self) -> None:
         """Use the files if they were changed."""
@@ -98,7 +100,8 @@ class CertificateWatch:
             if present is None:
                 return
             is_retry_due = self._failing_since is not None and time.monotonic() >= self._read_at + RETRY_S
-            if not is_retry_due and not await self.watch.has_changed(_files_of(present.settings)):
+            needs_reading = is_retry_due or await self.watch.has_changed(_files_of(present.settings))
+            if not needs_reading:
                 return
             try:
                 await self._load(present.settings, self._management)
@@ -108,7 +111,8 @@ class CertificateWatch:
                 if now >= self._failing_since + ALARM_AFTER_S:
                     self._files_alarm = self._alarm(self._files_alarm, error)
             else:
-                self._files_alarm = self._failing_since = None
+                self._files_alarm = None
+                self._failing_since = None
 
     async def use(self, settings: TlsSettings | None, management: str = "") -> bool:
         """Switch to other settings, or reload the files of the same settings. Return whether the
@@ -124,13 +128,16 @@ class CertificateWatch:
             try:
                 await self._load(settings, management or self._management)
             except ConfigError as error:
-                if present is not None and settings == present.settings:
+                is_reload = present is not None and settings == present.settings
+                if is_reload:
                     self._failing_since = self._failing_since or time.monotonic()
                     self._files_alarm = self._alarm(self._files_alarm, error)
                 else:
                     self._settings_alarm = self._alarm(self._settings_alarm, error)
                 return False
-            self._files_alarm = self._settings_alarm = self._failing_since = None
+            self._files_alarm = None
+            self._settings_alarm = None
+            self._failing_since = None
             return True
 
     async def _load(self, settings: TlsSettings | None, management: str) -> None:

@@ -31,6 +31,7 @@ MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)
 _LEAVES: Final = SCALARS.union(KINDS).difference(SEQUENCES, MAPPINGS)
 """The types whose contents are never converted."""
 _MISFITS: Final = (msgspec.ValidationError, TypeError, ValueError, OverflowError)
+"""The errors which mean that a value cannot be converted."""
 
 
 class Role(enum.Enum):
@@ -63,7 +64,14 @@ def is_abstract_collection(cls: type) -> bool:
 
 
 class _Walk:
-    """One conversion of a value. Each method returns its value itself if nothing in it has to change."""
+    """One conversion of a value.
+
+    A method that converts returns the very object that it was given if nothing in it has to change. Its caller
+    tests that with `is`, and copies a container only if one of the items has changed.
+
+    Each level of a value costs several frames of the stack. So a further method between two calls of `visit`
+    would lower the depth to which values may be nested.
+    """
 
     def __init__(self, role: Role) -> None:
         self._role = role
@@ -73,7 +81,9 @@ class _Walk:
 
     def visit(self, value: Any, annotation: Any) -> Any:
         """Return the value with the annotated type. A result that cannot be converted is returned as it is."""
-        if (type(value) is annotation and annotation in SCALARS) or (value is None and self._role is Role.STORED):
+        if type(value) is annotation and annotation in SCALARS:
+            return value
+        if value is None and self._role is Role.STORED:
             return value
         try:
             if type(value) is annotation and annotation not in KINDS and self._role is not Role.STORED:
@@ -102,60 +112,54 @@ class _Walk:
             return self._mapping(value, cls, arguments)
         if (cls in SEQUENCES or is_abstract_collection(cls)) and isinstance(value, SEQUENCES):
             return self._sequence(value, cls, arguments)
-        if not _is_instance(value, cls):
-            is_model = self._builds_models and isinstance(value, dict) and model_fields(cls)
-            return _validated(value, cls) if is_model else _converted(value, annotation)
-        return value if cls in KINDS or self._role is Role.STORED else self._object(value)
+        if _is_instance(value, cls):
+            keeps_its_fields = cls in KINDS or self._role is Role.STORED
+            return value if keeps_its_fields else self._object(value)
+        if self._builds_models and isinstance(value, dict) and model_fields(cls):
+            return _validated(value, cls)
+        return _converted(value, annotation)
 
     def _of_union(self, value: Any, union: Any) -> Any:
-        """Return the value unchanged if it fits an option of the union. Otherwise convert it to the
-        first option that accepts it, trying Pydantic models last.
-        """
-
-        def trial_order(option: Any) -> tuple[bool, bool]:
-            has_other_type = not _is_instance(value, bare(option))
-            is_model = bool(model_fields(bare(option)))
-            return has_other_type, is_model  # False sorts first
-
-        options = sorted(get_args(union), key=trial_order)
-        role = self._role
-        converted = list[Any]()
-        if role is Role.RESULT and not _is_instance(value, bare(options[0])):
+        """Return the value unchanged if it fits an option of the union, else converted to the first that accepts it."""
+        options = _in_trial_order(get_args(union), value)
+        original_role = self._role
+        if original_role is Role.RESULT and not _is_instance(value, bare(options[0])):
             # No option has the value's type. In a result, a failed conversion returns the value unchanged, which
             # would look like a fit. In an argument it raises, so that the next option is tried.
             self._role = Role.ARGUMENT
+        conversions = list[Any]()
         try:
             for option in options:
-                if converted and not _is_instance(value, bare(option)):
-                    break  # no further option can take the value unchanged
+                if conversions and not _is_instance(value, bare(option)):
+                    break  # this option and the rest have other types, so none can take the value unchanged
                 try:
-                    converted.append(self.visit(value, option))
+                    converted = self.visit(value, option)
                 except _MISFITS:
                     continue
-                if converted[-1] is value:
+                if converted is value:
                     return value
+                conversions.append(converted)
         finally:
-            self._role = role
-        if converted:
-            return converted[0]
+            self._role = original_role
+        if conversions:
+            return conversions[0]
         return self.visit(_converted(value, union), union)  # no option took the value, so msgspec decides
 
     def _items(self, items: Iterable[Any], annotation: Any) -> list[Any]:
         """Return the converted items of a collection, which all have the same annotation."""
         values = [*items]
-        is_scalar = annotation in (Any, *SCALARS)
-        if is_scalar:
+        if annotation in (Any, *SCALARS):
             fitting_types = SCALARS if annotation is Any else {annotation}
             if {*map(type, values)} <= fitting_types:
                 return values
-        # A large result usually fits, and `_fit` finds that out much faster than a visit of each item.
+        # A large result usually fits, and `_all_fit` finds that out much faster than a visit of each item.
         if len(values) >= ROWS_MIN and self._role is Role.RESULT:
             with suppress(AttributeError, *_MISFITS):
-                if self._fit(values, annotation):
+                if self._all_fit(values, annotation):
                     return values
         return [*map(self.visit, values, repeat(annotation))]
 
-    def _fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:  # noqa: C901 (one case a kind of annotation)
+    def _all_fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:
         """Return True only if `visit` would change none of these parts of a result, and False in case of doubt.
 
         The values are checked by columns: all values of one type together, then each of their fields
@@ -166,7 +170,8 @@ class _Walk:
                 check gives up.
         """
         if len(values) > SLICE:
-            return all(self._fit(values[at : at + SLICE], annotation, *outer) for at in range(0, len(values), SLICE))
+            slices = (values[start : start + SLICE] for start in range(0, len(values), SLICE))
+            return all(self._all_fit(one_slice, annotation, *outer) for one_slice in slices)
         types = {*map(type, values)}
         annotation = bare(annotation)
         cls = get_origin(annotation) or annotation
@@ -177,71 +182,96 @@ class _Walk:
         if cls in (Any, object):
             return is_plain([*values])
         if len(types) > 1:
-            return all(self._fit([it for it in values if type(it) is one], annotation, *outer) for one in types)
+            groups = ([value for value in values if type(value) is group_type] for group_type in types)
+            return all(self._all_fit(group, annotation, *outer) for group in groups)
         # From here on, all values have the same type, so the first value stands for all of them.
         if cls in (Union, UnionType):
-            return any(_is_instance(values[0], bare(it)) and self._fit(values, it, *outer) for it in arguments)
+            matching_options = (option for option in arguments if _is_instance(values[0], bare(option)))
+            return any(self._all_fit(values, option, *outer) for option in matching_options)
         if cls is Literal:
             return all(_is_instance(value, annotation) for value in {*values})
         if not isinstance(cls, type):  # `_visit` leaves these values unchanged
             return True
         if annotation in outer or not _is_instance(values[0], cls):
             return False
-        # Like `_object`, look into a shared object only once. Only values with declared fields count as objects.
+        return self._all_contents_fit(values, annotation, *outer)
+
+    def _all_contents_fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:
+        """Continue `_all_fit` with the fields or items of values that have one type, which fits the annotation.
+
+        Like `_object`, this method looks into a shared object only once. Only values with declared fields count
+        as objects.
+        """
         values_by_id = dict(zip(map(id, values), values, strict=True))
-        objects_to_check = values_by_id if declared_fields(*types) else {}
-        if visited_ids := objects_to_check.keys() & self._objects.keys():
+        value_type: Any = type(values[0])
+        objects_by_id = values_by_id if declared_fields(value_type) else {}
+        visited_ids = objects_by_id.keys() & self._objects.keys()
+        if visited_ids:
+            # These objects have been checked before, so only the others are left to check.
             for visited_id in visited_ids:
-                original = objects_to_check.pop(visited_id)
-                if self._objects[visited_id] is not original:  # it had to be converted
+                original = objects_by_id.pop(visited_id)
+                was_converted = self._objects[visited_id] is not original
+                if was_converted:
                     return False
-            return self._fit([*objects_to_check.values()], annotation, *outer)
-        columns = _columns([*values_by_id.values()], cls, arguments)
-        all_fit = all(self._fit(column, inner, annotation, *outer) for column, inner in columns)
-        if all_fit:
-            self._objects.update(objects_to_check)  # each is its own converted form
-        return all_fit
+            return self._all_fit([*objects_by_id.values()], annotation, *outer)
+        cls = get_origin(annotation) or annotation
+        for column, column_annotation in _columns([*values_by_id.values()], cls, get_args(annotation)):
+            if not self._all_fit(column, column_annotation, annotation, *outer):
+                return False
+        self._objects.update(objects_by_id)  # each is its own converted form
+        return True
 
     def _sequence(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
+        """Return one of the `SEQUENCES` as the collection `cls`, with converted items."""
         if issubclass(cls, Mapping):
             raise msgspec.ValidationError("Expected `object`, got `array`")
-        old = [*in_order(value)] if isinstance(value, set | frozenset) else [*value]
-        if cls is tuple and arguments and ... not in arguments:
-            if len(old) != len(arguments):
-                raise msgspec.ValidationError(f"Expected `array` of length {len(arguments)}, got {len(old)}")
-            new = [*map(self.visit, old, arguments)]
+        old_items = [*in_order(value)] if isinstance(value, set | frozenset) else [*value]
+        has_fixed_length = cls is tuple and arguments and ... not in arguments
+        if has_fixed_length:
+            if len(old_items) != len(arguments):
+                raise msgspec.ValidationError(f"Expected `array` of length {len(arguments)}, got {len(old_items)}")
+            new_items = [*map(self.visit, old_items, arguments)]
         else:
-            new = self._items(old, arguments[0] if arguments else Any)
-        if cls not in SEQUENCES:  # an abstract collection: use the value's own type if it fits, else a list or a set
-            cls = next((option for option in (type(value), list) if option in SEQUENCES and issubclass(option, cls)), set)
-        has_right_type = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
-        if has_right_type and all(map(is_, old, new)):
+            new_items = self._items(old_items, arguments[0] if arguments else Any)
+
+        target = cls if cls in SEQUENCES else _concrete_collection(cls, type(value))
+        has_right_type = type(value) is target or (self._role is Role.STORED and isinstance(value, target))
+        if has_right_type and all(map(is_, old_items, new_items)):
             return value
-        return deque(new, getattr(value, "maxlen", None)) if cls is deque else cls(new)
+        if target is deque:
+            return deque(new_items, getattr(value, "maxlen", None))
+        return target(new_items)
 
     def _mapping(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
+        """Return a dict as the mapping or TypedDict `cls`, with converted keys and items."""
         if is_typeddict(cls):
             hints = hints_of(cls)
             if missing := cls.__required_keys__ - value.keys():
                 raise msgspec.ValidationError(f"Object missing required field `{min(missing)}`")
-            keys = [*value]
-            items = [self.visit(item, hints.get(key, Any)) for key, item in value.items()]
+            new_keys = [*value]
+            new_items = [self.visit(item, hints.get(key, Any)) for key, item in value.items()]
         else:
-            key_type, item_type = (*arguments, Any, Any)[:2]
-            keys = [*value] if key_type is Any and SCALARS.issuperset(map(type, value)) else self._keys(value, key_type)
-            items = self._items(value.values(), item_type)
-        cls = cls if cls in MAPPINGS else dict
-        has_right_type = type(value) is cls or (self._role is Role.STORED and isinstance(value, cls))
-        if has_right_type and all(map(is_, value, keys)) and all(map(is_, value.values(), items)):
+            key_type, item_type = (*arguments, Any, Any)[:2]  # a missing argument means `Any`
+            keeps_its_keys = key_type is Any and SCALARS.issuperset(map(type, value))
+            new_keys = [*value] if keeps_its_keys else self._keys(value, key_type)
+            new_items = self._items(value.values(), item_type)
+
+        target: Any = cls if cls in MAPPINGS else dict
+        has_right_type = type(value) is target or (self._role is Role.STORED and isinstance(value, target))
+        if has_right_type and all(map(is_, value, new_keys)) and all(map(is_, value.values(), new_items)):
             return value
-        pairs = dict(zip(keys, items, strict=True))
-        if self._role is Role.STORED and type(value) in MAPPINGS and isinstance(value, cls):
-            cls = type(value)
-        return defaultdict(getattr(value, "default_factory", None), pairs) if cls is defaultdict else cls(pairs)
+        pairs = dict(zip(new_keys, new_items, strict=True))
+        if self._role is Role.STORED and type(value) in MAPPINGS and isinstance(value, target):
+            target = type(value)  # for example, a stored `Counter` stays one although it is annotated as a dict
+        if target is defaultdict:
+            return defaultdict(getattr(value, "default_factory", None), pairs)
+        return target(pairs)
 
     def _keys(self, value: Any, annotation: Any) -> list[Any]:
-        # In plain data, a sequence becomes a tuple as a key, but a list as a value.
+        """Return the converted keys of a dict."""
         if annotation is Any and self._role is not Role.STORED:
+            # In plain data, a sequence becomes a tuple as a key, but a list as a value. So each key is converted
+            # as the only key of a dict, and then taken out again.
             return [next(iter(_converted({key: None}, Any))) for key in value]
         return self._items(value, annotation)
 
@@ -254,24 +284,47 @@ class _Walk:
             hints = hints_of(cls)
             items = [*map(self.visit, value, (hints.get(name, Any) for name in cls._fields))]
             return value if all(map(is_, value, items)) else tuple.__new__(cls, items)
-        self._objects[id(value)] = value
+        self._objects[id(value)] = value  # ends the recursion if the object contains itself
         changes = {}
         for name, field in declared_fields(cls).items():
             old = getattr(value, name)
-            if (type(old) is field.annotation and field.annotation in SCALARS) or old is field.default:
+            is_fitting_scalar = type(old) is field.annotation and field.annotation in SCALARS
+            if is_fitting_scalar or old is field.default:
                 continue
             # `__post_init__` may have given the field another type on purpose, which must be kept.
             may_be_deliberate = hasattr(cls, "__post_init__") and not is_plain(old) and type(old) in KINDS
-            if field.is_default(old) or (may_be_deliberate and not _is_instance(old, bare(field.annotation))):
+            if field.is_default(old):
+                continue
+            if may_be_deliberate and not _is_instance(old, bare(field.annotation)):
                 continue
             if (new := self.visit(old, field.annotation)) is not old:
                 changes[name] = new
         if changes:
-            changed = self._objects[id(value)] = copy.copy(value)
-            store = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+            duplicate = copy.copy(value)
+            self._objects[id(value)] = duplicate
+            # Unlike `setattr`, both functions work on a frozen object.
+            set_field = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
             for name, new in changes.items():
-                store(changed, name, new)
+                set_field(duplicate, name, new)
         return self._objects[id(value)]
+
+
+def _in_trial_order(options: tuple[Any, ...], value: object) -> list[Any]:
+    """Sort the options of a union. Those with the value's type come first, and among equals, Pydantic models last."""
+
+    def sort_key(option: Any) -> tuple[bool, bool]:
+        has_other_type = not _is_instance(value, bare(option))
+        is_model = bool(model_fields(bare(option)))
+        return has_other_type, is_model  # False sorts first
+
+    return sorted(options, key=sort_key)
+
+
+def _concrete_collection(abstract: type, value_type: type) -> Any:
+    """Return the class that stands for an abstract collection: the value's own if it fits, else `list` or `set`."""
+    if value_type in SEQUENCES and issubclass(value_type, abstract):
+        return value_type
+    return list if issubclass(list, abstract) else set
 
 
 def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Iterable[tuple[Sequence[Any], Any]]:
@@ -280,28 +333,28 @@ def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Ite
     Raises:
         ValueError: The values have to be visited one by one.
     """
-    actual: Any = type(values[0])
-    if is_typeddict(cls) and actual is dict:
+    value_type: Any = type(values[0])
+    if is_typeddict(cls) and value_type is dict:
         hints = hints_of(cls)
         all_keys_are_declared = hints.keys() >= {*chain.from_iterable(values)}
         if all_keys_are_declared:
             return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
-    if is_typeddict(cls) or (is_abstract_collection(cls) and actual not in (list, dict)):
+    if is_typeddict(cls) or (is_abstract_collection(cls) and value_type not in (list, dict)):
         raise ValueError("the container itself may be converted")
-    if actual in MAPPINGS:
+    if value_type in MAPPINGS:
         key_type, item_type = (*arguments, Any, Any)[:2]
         keys = [*chain.from_iterable(values)]
         items = [*chain.from_iterable(map(dict.values, values))]
         return [(keys, key_type), (items, item_type)]
     if cls is tuple and arguments and ... not in arguments:  # a tuple of fixed length has a column for each position
         return zip(zip(*values, strict=True), arguments, strict=True)
-    if actual in SEQUENCES:
+    if value_type in SEQUENCES:
         return [([*chain.from_iterable(values)], arguments[0] if arguments else Any)]
-    if issubclass(actual, tuple) and hasattr(actual, "_fields"):  # a named tuple has a column for each field
+    if issubclass(value_type, tuple) and hasattr(value_type, "_fields"):  # a named tuple has a column for each field
         columns = zip(*values, strict=True)
-        field_types = map(hints_of(actual).get, actual._fields, repeat(Any))
+        field_types = map(hints_of(value_type).get, value_type._fields, repeat(Any))
         return zip(columns, field_types, strict=True)
-    return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(actual).items()]
+    return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(value_type).items()]
 
 
 def _is_instance(value: object, annotation: Any) -> bool:

@@ -66,13 +66,13 @@ class ColumnWriter(Writer):
         if len(self._in_columns) < expected:
             raise ValueError("an object occurs twice")
 
-    def _add_slice(self, part: list[Any]) -> bool:
-        if super()._add_slice(part):
+    def _add_slice(self, batch: list[Any]) -> bool:
+        if super()._add_slice(batch):
             return True
-        type_count = len({*map(type, part)})
-        is_worth_a_column = len(part) >= ROWS_MIN * type_count
+        type_count = len({*map(type, batch)})
+        is_worth_a_column = len(batch) >= ROWS_MIN * type_count
         if is_worth_a_column:
-            self._tokens.append((COLUMN, self._column(part, LEVELS_MAX)))
+            self._tokens.append((COLUMN, self._column(batch, LEVELS_MAX)))
         return is_worth_a_column
 
     def _column(self, values: list[Any], levels: int) -> tuple[Any, ...]:
@@ -82,11 +82,13 @@ class ColumnWriter(Writer):
         are split into groups that do not. A constant, such as a member of an enum, is encoded only once.
         """
         types = {*map(type, values)}
-        container_addresses = set[int]()  # filled by `are_plain`
-        has_containers = list in types or dict in types
-        if types <= kinds.SCALARS or (has_containers and are_plain(values, container_addresses, levels, LENGTH_MAX)):
-            self._require_unique(container_addresses)
+        if types <= kinds.SCALARS:
             return VALUES, values
+        if list in types or dict in types:
+            container_addresses = set[int]()  # filled by `are_plain`
+            if are_plain(values, container_addresses, levels, LENGTH_MAX):
+                self._require_unique(container_addresses)
+                return VALUES, values
         if len(types) > 1:
             return self._grouped(values, [*map(type, values)], levels)
         cls: Any = set if type(values[0]) is kinds.SortedSet else type(values[0])
@@ -95,21 +97,23 @@ class ColumnWriter(Writer):
             raise ValueError("a value has no form as a column")
         has_fields_in_dict = kinds.layout_of(cls) and hasattr(values[0], "__dict__")
         dicts = [value.__dict__ for value in values] if has_fields_in_dict else []
-        # `tuple` of a dictionary gives its names, so this counts the objects that have the names of the first.
-        differ_in_names = dicts and countOf(map(tuple, dicts), tuple(dicts[0])) < len(dicts)
-        if differ_in_names:
+        if _differ_in_names(dicts):
             return self._grouped(values, [*map(tuple, dicts)], levels)
         if kinds.has_identity(cls):
             self._require_unique([*map(id, values)])
-        elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):  # a few constants, many times each
-            # Equal `timezone`s may be separate objects, so they are told apart by their offset and name.
-            key_of: Any = methodcaller("__getinitargs__") if cls is timezone else id
-            keys = [*map(key_of, values)]
-            distinct = dict(zip(keys, values, strict=True))
-            positions = dict(zip(distinct, count()))
-            constants = self._objects(cls, kind, [*distinct.values()], [], levels - 1)
-            return PICKED, [*map(positions.get, keys)], [constants]
+        elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):
+            return self._constants(cls, kind, values, levels - 1)
         return self._objects(cls, kind, values, dicts, levels - 1)
+
+    def _constants(self, cls: Any, kind: Kind, values: list[Any], levels: int) -> tuple[Any, ...]:
+        """Encode a few constants that occur many times: each constant once, and each value as a position among them."""
+        # Equal `timezone`s may be separate objects, so they are told apart by their offset and name.
+        key_of: Any = methodcaller("__getinitargs__") if cls is timezone else id
+        keys = [*map(key_of, values)]
+        constant_by_key = dict(zip(keys, values, strict=True))
+        position_by_key = dict(zip(constant_by_key, count()))
+        constants = self._objects(cls, kind, [*constant_by_key.values()], [], levels)
+        return PICKED, [*map(position_by_key.get, keys)], [constants]
 
     def _grouped(self, values: list[Any], keys: list[Any], levels: int) -> tuple[Any, ...]:
         """Encode the values with equal keys as a column of their own."""
@@ -128,27 +132,25 @@ class ColumnWriter(Writer):
         The usual result is a table with a column for each field, followed by a column for each part. Datetimes,
         decimals and UUIDs have columns of their own. Containers that do not suit a table are ragged.
         """
-        slots = {name: [*map(attrgetter(name), values)] for name in slots_of(cls)}  # an empty slot raises an error
-        fields = {}
-        for name in fields_of(values[0]):
-            is_in_dict = dicts and name in dicts[0]
-            fields[name] = [row[name] for row in dicts] if is_in_dict else slots[name]
+        fields = _field_columns(cls, values, dicts)
         shapes = self._shapes_of(cls, kind, values, fields)
-        columns = [*fields.values()]
         if cls is datetime and {type(value.tzinfo) for value in values} <= {NoneType, timezone, ZoneInfo}:
-            columns = [[*map(attrgetter(name), values)] for name in _DATETIME]
-        elif cls in (Decimal, UUID):
-            columns = [[*map(str, values)]]
-        elif kind not in (OBJECT, STRUCT):
-            if isinstance(values[0], Sized) and sum(map(len, values)) > LENGTH_MAX:
-                raise ValueError("a column is too long")
-            rows = values if cls in (list, tuple) else [*map(tuple, map(kind.parts, values))]
-            lengths = [*map(len, rows)]
-            # A column for each part suits only many immutable rows of the same short length, like tuples.
-            is_mutable = kind.fill is not None
-            if not fields and (is_mutable or len({*lengths}) > 1 or lengths[0] > len(rows)):
-                return RAGGED, shapes, [self._column([*chain.from_iterable(rows)], levels)], lengths
-            columns += map(list, zip(*rows, strict=True))
+            return self._table(shapes, [[*map(attrgetter(name), values)] for name in _DATETIME], levels)
+        if cls in (Decimal, UUID):
+            return self._table(shapes, [[*map(str, values)]], levels)
+        if kind in (OBJECT, STRUCT):  # these kinds have no parts
+            return self._table(shapes, [*fields.values()], levels)
+
+        if isinstance(values[0], Sized) and sum(map(len, values)) > LENGTH_MAX:
+            raise ValueError("a column is too long")
+        rows = values if cls in (list, tuple) else [*map(tuple, map(kind.parts, values))]
+        lengths = [*map(len, rows)]
+        if fields or _suit_a_table(kind, lengths):  # the ragged form has no place for fields
+            part_columns = map(list, zip(*rows, strict=True))
+            return self._table(shapes, [*fields.values(), *part_columns], levels)
+        return RAGGED, shapes, [self._column([*chain.from_iterable(rows)], levels)], lengths
+
+    def _table(self, shapes: list[int], columns: list[list[Any]], levels: int) -> tuple[Any, ...]:
         return TABLE, shapes, [self._column(column, levels) for column in columns]
 
     def _shapes_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
@@ -156,14 +158,43 @@ class ColumnWriter(Writer):
         # For each field that has a default, this lists whether each object has that default.
         at_default = [
             [type(value) is type(default) and value == default for value in fields[name]]
-            for name, (_, default, _) in declared_fields(cls).items()
+            for name, (_annotation, default, _make) in declared_fields(cls).items()
             if default is not NO_DEFAULT and name in fields
         ]
+        if not at_default:
+            return [self._shape(cls, kind, fields_of(values[0]))] * len(values)
         # Objects with the same fields at their defaults have the same shape, so one example of each is enough.
-        keys = [*zip(*at_default, strict=True)] or [()]  # without defaults, all objects share the empty key
-        examples = dict(zip(keys, values, strict=False))
-        shapes = {key: self._shape(cls, kind, fields_of(value)) for key, value in examples.items()}
-        return [*map(shapes.__getitem__, keys)] if at_default else [shapes[()]] * len(values)
+        keys = [*zip(*at_default, strict=True)]
+        example_by_key = dict(zip(keys, values, strict=False))
+        shape_by_key = {key: self._shape(cls, kind, fields_of(example)) for key, example in example_by_key.items()}
+        return [*map(shape_by_key.__getitem__, keys)]
+
+
+def _differ_in_names(dicts: list[dict[str, Any]]) -> bool:
+    """Return whether one of the dicts has other keys than the first, or has them in another order."""
+    if not dicts:
+        return False
+    first_names = tuple(dicts[0])
+    return countOf(map(tuple, dicts), first_names) < len(dicts)
+
+
+def _field_columns(cls: Any, values: list[Any], dicts: list[Any]) -> dict[str, list[Any]]:
+    """Return a column for each field of these objects, taken from their `dicts` or else from their slots."""
+    slots = {name: [*map(attrgetter(name), values)] for name in slots_of(cls)}  # an empty slot raises an error
+    columns = {}
+    for name in fields_of(values[0]):
+        is_in_dict = dicts and name in dicts[0]
+        columns[name] = [row[name] for row in dicts] if is_in_dict else slots[name]
+    return columns
+
+
+def _suit_a_table(kind: Kind, lengths: list[int]) -> bool:
+    """Return whether objects with these numbers of parts should get a column for each part.
+
+    That suits only many immutable objects of the same short length, such as pairs.
+    """
+    is_immutable = kind.fill is None
+    return is_immutable and len({*lengths}) == 1 and lengths[0] <= len(lengths)
 
 
 class ColumnReader(Reader):
@@ -174,9 +205,9 @@ class ColumnReader(Reader):
     def _other(self, token: list[Any]) -> list[Any]:
         if token[0] != COLUMN:
             return super()._other(token)
-        numbered = self._count
+        count_before = self._count
         values = self._column(*token[1])
-        self._count = numbered  # objects in columns have no numbers
+        self._count = count_before  # objects in columns have no numbers
         self.has_columns = True
         return values
 
@@ -189,16 +220,28 @@ class ColumnReader(Reader):
             joined = [*chain.from_iterable(columns)]
             return [*map(joined.__getitem__, items)]
         if form == RAGGED and [*map(len, columns)] == [sum(lengths)] and min(lengths) >= 0:
-            rows = (columns[0][start:end] for start, end in pairwise(accumulate(lengths, initial=0)))
-        elif form == TABLE and all(len(column) == len(items) for column in columns):
-            drops_fields = any(self.shapes[shape].dropped for shape in {*items})
-            if not drops_fields and (built := _built(self.shapes[items[0]], columns)):
-                return built
-            # Zipping with `items` gives each object a row, even if the table has no columns.
-            rows = (row for _, *row in zip(items, *columns, strict=True))
-        else:
-            raise ValueError("a column has an unknown form or a wrong length")
-        return [self._complete(*self._begin_value(shape), row) for shape, row in zip(items, rows, strict=True)]
+            return self._from_ragged(items, columns[0], lengths)
+        if form == TABLE and all(len(column) == len(items) for column in columns):
+            return self._from_table(items, columns)
+        raise ValueError("a column has an unknown form or a wrong length")
+
+    def _from_ragged(self, shape_numbers: list[int], parts: list[Any], lengths: Iterable[int]) -> list[Any]:
+        """Return the objects whose parts follow each other in one column."""
+        rows = (parts[start:end] for start, end in pairwise(accumulate(lengths, initial=0)))
+        return self._from_rows(shape_numbers, rows)
+
+    def _from_table(self, shape_numbers: list[int], columns: list[list[Any]]) -> list[Any]:
+        """Return the objects of a table. They are built all at once if possible."""
+        drops_fields = any(self.shapes[number].dropped for number in {*shape_numbers})
+        if not drops_fields and (built := _built(self.shapes[shape_numbers[0]], columns)):
+            return built
+        # Zipping with the shapes gives each object a row, even if the table has no columns.
+        rows = (row for _, *row in zip(shape_numbers, *columns, strict=True))
+        return self._from_rows(shape_numbers, rows)
+
+    def _from_rows(self, shape_numbers: list[int], rows: Iterable[list[Any]]) -> list[Any]:
+        """Build objects one by one. A row has the fields of one object, followed by its parts."""
+        return [self._complete(*self._begin_value(number), row) for number, row in zip(shape_numbers, rows, strict=True)]
 
 
 def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
@@ -214,15 +257,7 @@ def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
     if needs_defaults:
         return None
     if shape.kind is OBJECT:
-        values: list[Any] = [*map(object.__new__, repeat(cls, len(columns[0])))]
-        dicts = [value.__dict__ for value in values] if cls.__dictoffset__ else []
-        for name, column in zip(shape.fields, columns, strict=True):
-            if name in slots_of(cls):
-                assignments = map(object.__setattr__, values, repeat(name), column)
-            else:
-                assignments = map(setitem, dicts, repeat(name), column)
-            deque(assignments, maxlen=0)  # consumes the iterator, so the loop runs in C
-        return values
+        return _ordinary_objects(cls, shape.fields, columns)
     if shape.kind.name == "tuple" and not shape.fields:
         # A named tuple needs one column for each of its `_fields`. Any other tuple takes any number.
         has_right_length = len(getattr(cls, "_fields", columns)) == len(columns)
@@ -233,5 +268,21 @@ def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
         return [*map(cls, *columns[:-1])]
     # `__match_args__` leaves out keyword-only fields, so this means that the columns can be passed by position.
     if shape.kind is STRUCT and cls.__match_args__ == cls.__struct_fields__ == (*shape.fields,):
-        return None if hasattr(cls, "__post_init__") else [*map(cls, *columns)]
-    return [*map(cls, *columns)] if cls in (Decimal, UUID, date, timedelta) else None
+        runs_application_code = hasattr(cls, "__post_init__")
+        return None if runs_application_code else [*map(cls, *columns)]
+    if cls in (Decimal, UUID, date, timedelta):
+        return [*map(cls, *columns)]
+    return None
+
+
+def _ordinary_objects(cls: Any, field_names: list[str], columns: list[list[Any]]) -> list[Any]:
+    """Create empty instances without their constructor, and then set one field at a time in all of them."""
+    values: list[Any] = [*map(object.__new__, repeat(cls, len(columns[0])))]
+    dicts = [value.__dict__ for value in values] if cls.__dictoffset__ else []
+    for name, column in zip(field_names, columns, strict=True):
+        if name in slots_of(cls):
+            assignments = map(object.__setattr__, values, repeat(name), column)
+        else:
+            assignments = map(setitem, dicts, repeat(name), column)
+        deque(assignments, maxlen=0)  # consumes the iterator, so the loop runs in C
+    return values

@@ -59,7 +59,7 @@ _LEAVES: Final = SCALARS | {Decimal, UUID, date, time, datetime, timedelta, time
 _GIVEN_FIELDS: Final = "__pydantic_fields_set__"
 """Pydantic's note of the fields that were passed to the constructor, which depends on the version that created a model."""
 Contents = dict[str, Any] | tuple[Any, ...]
-"""The fields of a record, or the parts of any other object."""
+"""The fields of a record (an ordinary object or a struct), or the parts of any other object."""
 
 
 class Frozen:
@@ -76,7 +76,8 @@ class Frozen:
         for item in todo:  # the list grows during the loop
             cls: type = type(item)
             if cls not in _LEAVES and (address := id(item)) not in contents:
-                copy = contents[address] = _copier(cls)(item)
+                copy = _copier(cls)(item)
+                contents[address] = copy
                 todo += copy.values() if type(copy) is dict else copy
 
     def digest(self) -> str:
@@ -89,13 +90,15 @@ class Frozen:
                 cyclic.append(item)
         for _ in range(CYCLE_DEPTH):
             self._hashes |= {id(item): self._hash(item) for item in cyclic}
-        root = self._token(self._root)
-        of_cycles = {self._hashes[id(item)] for item in cyclic}
-        return self._hash_all(chain([root], in_order(of_cycles))).hex()
+        root_token = self._token(self._root)
+        cyclic_hashes = {self._hashes[id(item)] for item in cyclic}
+        return self._hash_all(chain([root_token], in_order(cyclic_hashes))).hex()
 
     def _children(self, item: object) -> Iterator[Any]:
+        """Return the objects that `item` refers to, without the leaves."""
         copy = self._contents[id(item)]
-        return (child for child in (copy.values() if type(copy) is dict else copy) if type(child) not in _LEAVES)
+        values = copy.values() if type(copy) is dict else copy
+        return (child for child in values if type(child) not in _LEAVES)
 
     def _inside_out(self) -> Iterator[Any]:
         """Yield each object once, after its children unless they lead back to it."""
@@ -117,7 +120,9 @@ class Frozen:
         values = chain(*sorted(copy.items())) if type(copy) is dict else copy
         tokens: Iterator[Any] = map(self._token, values)
         if isinstance(item, set | frozenset):
-            tokens = sorted_in_slices((frame_of([token]) for token in tokens), lambda _: None)
+            # Tokens of different types cannot be compared, but their encodings can.
+            encoded = (frame_of([token]) for token in tokens)
+            tokens = sorted_in_slices(encoded, key_for=lambda _types: None)
         name = "set" if type(item) is SortedSet else type(item).__qualname__
         return self._hash_all(chain([name], tokens))
 
@@ -128,12 +133,12 @@ class Frozen:
             return item if length_hint(item) < LONG else ["long", sha256(frame_of([item])).digest()]
         if cls in _LEAVES:
             return [cls.__name__, *map(self._token, KINDS[cls].parts(item))]
-        return [self._hashes.get(id(item))]
+        return [self._hashes.get(id(item))]  # a cyclic object has no hash before the first round
 
     def _hash_all(self, tokens: Iterator[Any]) -> bytes:
         hasher = sha256()
-        while some := [*islice(tokens, SLICE)]:
-            hasher.update(frame_of(some))
+        while batch := [*islice(tokens, SLICE)]:
+            hasher.update(frame_of(batch))
             self._pacer.pause()
         return hasher.digest()
 
@@ -151,14 +156,18 @@ def _copier(cls: type) -> Callable[[Any], Contents]:
     if cls in (list, tuple, set, frozenset):
         return tuple
     if kind in (OBJECT, STRUCT):
-        has_only_dict = cls.__dictoffset__ and not any(layout or ())  # neither slots nor cached properties
+        slots, cached_properties = layout or ((), frozenset())
+        has_only_dict = cls.__dictoffset__ and not slots and not cached_properties
         if has_only_dict:
             return lambda item: item.__dict__.copy()
         return _fields
-    parts = frozenset if kind.parts is in_order else kind.parts  # a set is sorted later
-    if layout:
-        return lambda item: (sorted(_fields(item).items()), *parts(item))
-    return lambda item: (*parts(item),)
+    # The parts of a set come sorted, which is slow. So a set is merely copied here, and `Frozen._hash` sorts it.
+    is_set = kind.parts is in_order
+    parts_of = frozenset if is_set else kind.parts
+    may_have_fields = layout is not None
+    if may_have_fields:
+        return lambda item: (sorted(_fields(item).items()), *parts_of(item))
+    return lambda item: (*parts_of(item),)
 
 
 def _fields(item: object) -> dict[str, Any]:

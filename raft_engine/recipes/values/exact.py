@@ -253,27 +253,37 @@ class Writer:
         if cls is SortedSet and self._purpose is Purpose.CALL:
             cls = set
         kind = KINDS.get(cls) or kind_of(cls)
-        # A class or function is written as its name. A pattern is allowed only if a model has such a field.
+        # The class of patterns has a name only if a model has such a field. Otherwise patterns are refused.
         if kind is None or isinstance(value, type) or (kind is PATTERN and not self.names.find("re:Pattern")):
-            if not isinstance(value, type | FunctionType):
-                error = CannotKeep(f"a value of type {cls.__module__}.{cls.__qualname__} cannot be kept in a snapshot")
-                error.value = value
-                raise error
-            self._tokens.append((NAMED, self._name(value)))
+            self._add_name_or_refuse(value)
             return None
         if has_identity(cls) and self._is_repeated(value):
             return None
         fields = {} if cls is dict or cls is list else fields_of(value)
         return self._open(self._shape(cls, kind, fields), chain(fields.values(), kind.parts(value)))
 
+    def _add_name_or_refuse(self, value: object) -> None:
+        """Add a value that cannot be taken apart. A class or function is written as its name.
+
+        Raises:
+            CannotKeep: The value is anything else, or has no name.
+        """
+        if not isinstance(value, type | FunctionType):
+            cls = type(value)
+            error = CannotKeep(f"a value of type {cls.__module__}.{cls.__qualname__} cannot be kept in a snapshot")
+            error.value = value
+            raise error
+        self._tokens.append((NAMED, self._name(value)))
+
     def _shape(self, cls: type, kind: Kind, fields: dict[str, Any]) -> int:
         """Return the number of an object's shape, which is defined at its first use."""
         marks = marks_of(cls, fields) if fields and self._purpose is not Purpose.VERSION_3 else ""
-        shape = self._shapes.get((cls, marks, *fields))
-        if shape is None:
+        key = (cls, marks, *fields)
+        shape_number = self._shapes.get(key)
+        if shape_number is None:
             name = None if cls in KINDS else self._name(cls)
-            shape = self._define((cls, marks, *fields), Shape(kind, name, [*fields], has_identity(cls), marks))
-        return shape
+            shape_number = self._define(key, Shape(kind, name, [*fields], has_identity(cls), marks))
+        return shape_number
 
     def _begin_foreign(self, value: Foreign) -> Iterator[Any] | None:
         if isinstance(value.shape, str):
@@ -281,18 +291,21 @@ class Writer:
             return None
         if value.shape.has_identity and self._is_repeated(value):
             return None
-        shape = self._shapes.get((value.shape,))
-        if shape is None:
-            shape = self._define((value.shape,), value.shape)
-        return self._open(shape, iter(value.parts))
+        key = (value.shape,)
+        shape_number = self._shapes.get(key)
+        if shape_number is None:
+            shape_number = self._define(key, value.shape)
+        return self._open(shape_number, iter(value.parts))
 
     def _is_repeated(self, value: object) -> bool:
         """Give an object a number. If the object already has one, add a token that refers to it and
         return True.
         """
         address = id(value)
-        number = self._numbers[address >> 20].setdefault(address, self._count)
-        if number == self._count:
+        numbers_nearby = self._numbers[address >> 20]  # one dict for each MiB of addresses
+        number = numbers_nearby.setdefault(address, self._count)
+        is_new = number == self._count
+        if is_new:
             self._count += 1
             return False
         self.repeated.add(number)
@@ -300,22 +313,26 @@ class Writer:
         return True
 
     def _define(self, key: tuple[Any, ...], shape: Shape) -> int:
+        """Add the token that defines a shape, and return the number of the shape."""
         marks = [shape.marks] if shape.marks else []
         self._tokens.append((SHAPE, shape.kind.name, shape.name, shape.fields, shape.has_identity, *marks))
         return self._shapes.setdefault(key, len(self._shapes))
 
-    def _open(self, shape: int, parts: Iterator[Any]) -> Iterator[Any] | None:
+    def _open(self, shape_number: int, parts: Iterator[Any]) -> Iterator[Any] | None:
         """Add the token that begins an object, and return the parts that are left to write.
 
         A small object of scalars fits into one token, and None is returned. The parts of a large
         object are added in slices where possible.
         """
-        first = [*islice(parts, SLICE)]
-        if len(first) < SLICE and self._is_run(first):
-            self._tokens.append((WHOLE, shape, first))
+        first_slice = [*islice(parts, SLICE)]
+        has_all_parts = len(first_slice) < SLICE
+        if has_all_parts and self._is_run(first_slice):
+            self._tokens.append((WHOLE, shape_number, first_slice))
             return None
-        self._tokens.append((BEGIN, shape))
-        return iter(first) if len(first) < min(ROWS_MIN, SLICE) else self._add_in_slices(first, parts)
+        self._tokens.append((BEGIN, shape_number))
+        if has_all_parts and len(first_slice) < ROWS_MIN:  # too few for a column
+            return iter(first_slice)
+        return self._add_in_slices(first_slice, parts)
 
     def _is_run(self, parts: list[Any]) -> bool:
         """Return whether the parts can be encoded in one step. If they can, add their weight to the
@@ -329,24 +346,24 @@ class Writer:
         self._weight += weight + ITEM_WEIGHT * len(parts)
         return True
 
-    def _add_slice(self, part: list[Any]) -> bool:
+    def _add_slice(self, batch: list[Any]) -> bool:
         """Add some parts of an object as one token, if that is possible."""
-        if is_run := self._is_run(part):
-            self._tokens.append((RUN, part))
+        if is_run := self._is_run(batch):
+            self._tokens.append((RUN, batch))
         return is_run
 
-    def _add_in_slices(self, part: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
-        """Go through an object's parts in slices, of which `part` is the first.
+    def _add_in_slices(self, batch: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
+        """Go through an object's parts in slices, of which `batch` is the first.
 
         A slice that fits into one token is added here. The items of any other slice are yielded, so that
         `write` adds them one by one.
         """
-        while part:
-            if self._add_slice(part):
+        while batch:
+            if self._add_slice(batch):
                 self._flush()
             else:
-                yield from part
-            part = [*islice(rest, SLICE)]
+                yield from batch
+            batch = [*islice(rest, SLICE)]
 
     def _name(self, definition: Any) -> str:
         name = self.names.name_of(definition)
@@ -473,18 +490,17 @@ class Reader:
                     if len(stack) >= self._depth_max:
                         raise RecursionError
                 elif token[0] == END:
-                    shape, value, number, outer = stack.pop()
-                    outer.append(self._complete(shape, value, number, parts))
-                    parts = outer
+                    shape, value, number, outer_parts = stack.pop()
+                    outer_parts.append(self._complete(shape, value, number, parts))
+                    parts = outer_parts
                 else:
                     parts += self._other(token)
-                if not stack and parts:
+                if not stack and parts:  # an outermost value is complete
                     yield parts.pop()
-            if self._wanted is not None and stack and len(parts) > 2 * SLICE and stack[-1][0].kind.fill is not None:
-                # A mere check needs only the first parts of a large container. An even number is
-                # dropped, so that the keys and values of a dict stay in step.
-                dropped = (len(parts) - SLICE) // 2 * 2
-                del parts[SLICE : SLICE + dropped]
+            is_only_checking = self._wanted is not None
+            if is_only_checking and stack:
+                innermost_shape = stack[-1][0]
+                _thin_out(innermost_shape, parts)
         if stack:
             raise ValueError("the data is truncated in the middle of a value")
 
@@ -520,11 +536,14 @@ class Reader:
         if not cls and shape.name:
             cls = self._renamed(shape)
         kind = kind_of(cls) if isinstance(cls, type) else None
-        if kind is not shape.kind and {kind, shape.kind} != {OBJECT, STRUCT}:  # a dataclass may replace a struct
+        # A dataclass may replace a struct, and a struct a dataclass.
+        has_suitable_kind = kind is shape.kind or {kind, shape.kind} == {OBJECT, STRUCT}
+        if not has_suitable_kind:
             shape.problem = f"the application no longer has the class {shape.name or shape.kind.name}"
             return shape
         assert kind is not None, "it equals a kind"
-        if shape.name is None or self._match_fields(cls, kind, shape):
+        is_built_in = shape.name is None
+        if is_built_in or self._match_fields(cls, kind, shape):
             shape.cls = cls
             shape.kind = kind
         return shape
@@ -556,7 +575,12 @@ class Reader:
         return True
 
     def _begin_value(self, shape_number: int) -> tuple[Shape, Any, int | None]:
-        """Begin a value. Return its shape, the empty object if there can be one, and its number."""
+        """Begin a value, so that its own parts can refer to it.
+
+        Returns:
+            The shape, the empty object or else `_UNFINISHED`, and the object's number. The number is None if
+            no later token can refer to the object.
+        """
         shape = self.shapes[shape_number]
         value: Any = _UNFINISHED
         if shape.cls is None:
@@ -568,7 +592,7 @@ class Reader:
         number = self._count
         self._count += 1
         if self._wanted is not None and number not in self._wanted:
-            return shape, value, None
+            return shape, value, None  # the data is only checked, and this object does not occur again
         self._objects[number] = value
         return shape, value, number
 
@@ -584,22 +608,45 @@ class Reader:
             try:
                 value = _object(shape, value, parts, is_old=self._is_old)
             except (ValueError, KeyError) as error:
-                value = self._stand_in(shape, {} if self._is_lenient else Foreign(shape, []), parts, str(error))
+                empty_stand_in = {} if self._is_lenient else Foreign(shape, [])
+                value = self._stand_in(shape, empty_stand_in, parts, str(error))
         if number is not None:
             self._objects[number] = value
         return value
 
-    def _stand_in(self, shape: Shape, value: Any, parts: list[Any], problem: str) -> Any:
-        """Return a substitute for an object that no class can hold: a `Foreign`, or plain data for a lenient reader."""
-        if not self._is_lenient:
-            value.parts = parts
-            self.foreign.append((value, problem))
-            return value
-        value.update(zip(shape.fields, parts, strict=False))
-        rest = parts[len(shape.fields) :]
-        if shape.kind is ENUM or shape.kind.name in ("str", "int"):
-            return rest[-1]  # the scalar, or the name of an enum's member
-        return tuple(rest) if rest else value
+    def _stand_in(self, shape: Shape, empty: Any, parts: list[Any], problem: str) -> Any:
+        """Return a substitute for an object that no class can hold.
+
+        Args:
+            empty: The substitute to fill: a dict for a lenient reader, else a `Foreign`.
+        """
+        if self._is_lenient:
+            return _plain_stand_in(shape, empty, parts)
+        empty.parts = parts
+        self.foreign.append((empty, problem))
+        return empty
+
+
+def _thin_out(shape: Shape, parts: list[Any]) -> None:
+    """Drop parts from the middle of a large mutable container, because a mere check does not need them all."""
+    is_mutable = shape.kind.fill is not None
+    if is_mutable and len(parts) > 2 * SLICE:
+        # An even number is dropped, so that the keys and values of a dict stay in step.
+        dropped = (len(parts) - SLICE) // 2 * 2
+        del parts[SLICE : SLICE + dropped]
+
+
+def _plain_stand_in(shape: Shape, fields: dict[str, Any], parts: list[Any]) -> Any:
+    """Return an object as plain data: a scalar, a tuple of its contents, or a dict of its fields.
+
+    Args:
+        fields: An empty dict, which receives the fields. The object's own parts may already refer to it.
+    """
+    fields.update(zip(shape.fields, parts, strict=False))
+    contents = parts[len(shape.fields) :]
+    if shape.kind is ENUM or shape.kind.name in ("str", "int"):
+        return contents[-1]  # the scalar, or the name of an enum's member
+    return tuple(contents) if contents else fields
 
 
 def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
@@ -619,25 +666,37 @@ def _object(shape: Shape, value: Any, parts: list[Any], *, is_old: bool) -> Any:
     """
     cls = shape.cls
     fields = dict(zip(shape.fields, parts, strict=False))
-    parts = parts[len(shape.fields) :]
+    contents = parts[len(shape.fields) :]
     for name in shape.dropped:
         del fields[name]
     if shape.kind is STRUCT:
         return new_struct(cls, completed(cls, fields, is_old=is_old))
-    if shape.kind.name == "tuple" and hasattr(cls, "_fields"):
-        if len(parts) > len(cls._fields):
-            problem = f"{cls.__name__} has only {len(cls._fields)} fields here, and the data has {len(parts)}"
-            if not is_old:
-                raise ValueError(problem)
-            warn_once(cls, f"{problem}; the next snapshot drops the rest")
-            del parts[len(cls._fields) :]
-        parts += [copied(cls._field_defaults[name]) for name in cls._fields[len(parts) :]]
+    is_named_tuple = shape.kind.name == "tuple" and hasattr(cls, "_fields")
+    if is_named_tuple and len(contents) != len(cls._fields):
+        contents = _resized_for_named_tuple(cls, contents, is_old=is_old)
     if shape.kind.build is not None:
-        value = shape.kind.build(cls, parts)
+        value = shape.kind.build(cls, contents)
     set_fields(value, fields, is_old=is_old)
     if shape.kind.fill is not None:
-        shape.kind.fill(value, parts)
+        shape.kind.fill(value, contents)
     return value
+
+
+def _resized_for_named_tuple(cls: Any, items: list[Any], *, is_old: bool) -> list[Any]:
+    """Return one item for each field of a named tuple that has gained or lost fields.
+
+    Raises:
+        KeyError: A new field has no default.
+        ValueError: There are too many items. If `is_old`, the surplus is dropped with a warning instead.
+    """
+    if len(items) <= len(cls._fields):
+        new_fields = cls._fields[len(items) :]
+        return items + [copied(cls._field_defaults[name]) for name in new_fields]
+    problem = f"{cls.__name__} has only {len(cls._fields)} fields here, and the data has {len(items)}"
+    if not is_old:
+        raise ValueError(problem)
+    warn_once(cls, f"{problem}; the next snapshot drops the rest")
+    return items[: len(cls._fields)]
 
 
 def set_fields(value: Any, fields: dict[str, Any], *, is_old: bool = False) -> None:
@@ -660,7 +719,10 @@ def _frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
     data = bytearray()
     for chunk in chunks:
         data += chunk
-        while len(data) >= 4 and len(data) >= (end := 4 + int.from_bytes(data[:4], "big")):
+        while len(data) >= 4:  # a frame begins with its length, in four bytes
+            end = 4 + int.from_bytes(data[:4], "big")
+            if len(data) < end:
+                break
             yield bytes(data[4:end])
             del data[:end]
     if data:

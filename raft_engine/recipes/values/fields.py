@@ -86,7 +86,8 @@ def _dataclass_declarations(cls: Any) -> Iterator[_Declaration]:
         default = NO_DEFAULT if field.default is dataclasses.MISSING else field.default
         factory = None if field.default_factory is dataclasses.MISSING else field.default_factory
         # Without slots, the default of a field with `init=False` is only an attribute of the class.
-        if field.init or factory or (default is not NO_DEFAULT and "__slots__" in vars(cls)):
+        has_default_in_slot = default is not NO_DEFAULT and "__slots__" in vars(cls)
+        if field.init or factory or has_default_in_slot:
             yield field.name, default, factory
 
 
@@ -115,8 +116,10 @@ def _pydantic_declarations(cls: Any) -> Iterator[_Declaration]:
 
 def _field(annotation: Any, default: Any, factory: Any) -> Field:
     """Describe a field. A factory is tried out, to learn whether it returns the same default each time."""
+    if factory is None and default is NO_DEFAULT:
+        return Field(annotation, NO_DEFAULT, None)
     if factory is None:
-        return Field(annotation, default, None if default is NO_DEFAULT else lambda: default)
+        return Field(annotation, default, lambda: default)
     try:
         first = factory()
     except Exception:  # noqa: BLE001 (it needs arguments, or something that this process lacks)
@@ -154,32 +157,39 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
 
     Args:
         is_old: Whether the data has a form of 0.3.0 or earlier, and must open as it did there. A new
-            field without a constant default then causes only a warning. It gets the result of its
-            factory, or else stays missing, which only a dataclass or a struct refuses.
+            field without a constant default then gets the result of its factory, with a warning. If it
+            has no factory either, a dataclass or a struct is refused, and any other object lacks the field.
 
     Raises:
         ValueError: A new field has no default that is the same on every node.
     """
     declared = declared_fields(cls)
-    if _PRIVATE in fields and (defaults := _private_defaults(cls)):
+    # Pydantic keeps all private attributes of a model in one dict, which may lack new ones too.
+    if _PRIVATE in fields and (private_defaults := _private_defaults(cls)):
         stored = fields[_PRIVATE] or {}
-        fields[_PRIVATE] = stored | {name: copied(default) for name, default in defaults.items() if name not in stored}
+        added = {name: copied(default) for name, default in private_defaults.items() if name not in stored}
+        fields[_PRIVATE] = stored | added
     if declared.keys() <= fields.keys():
         return fields
-    result: dict[str, Any] = {}
+    in_declared_order: dict[str, Any] = {}
     for name, field in declared.items():
         if name in fields:
-            result[name] = None  # holds the field's place in the order of declaration; its value is merged in below
+            in_declared_order[name] = fields[name]
             continue
         if field.default is NO_DEFAULT:
-            problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
-            is_required = field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))
-            if is_required or not is_old:
-                raise ValueError(problem)
-            warn_once(cls, f"{problem}, or else its value may be missing or differ between the nodes")
+            _report_missing_default(cls, name, field, is_old=is_old)
         if field.make is not None:
-            result[name] = copied(field.make())
-    return result | fields
+            in_declared_order[name] = copied(field.make())
+    return in_declared_order | fields  # attributes that the class does not declare come last
+
+
+def _report_missing_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
+    """Raise `ValueError` for a new field without a constant default, or only warn if old data can open without one."""
+    problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
+    is_required = field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))
+    if is_required or not is_old:
+        raise ValueError(problem)
+    warn_once(cls, f"{problem}, or else its value may be missing or differ between the nodes")
 
 
 def copied(default: Any) -> Any:

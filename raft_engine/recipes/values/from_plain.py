@@ -38,14 +38,16 @@ def convert(value: Any, annotation: Any) -> Any:
         return value
     if cls in (Union, UnionType):
         for option in arguments:
+            if option is NoneType:
+                continue
             try:
-                if option is not NoneType:
-                    return convert(value, option)
+                return convert(value, option)
             except msgspec.ValidationError:
                 continue
-    elif isinstance(cls, type) and isinstance(value, dict):
+        raise problem
+    if isinstance(cls, type) and isinstance(value, dict):
         return _from_dict(value, cls, arguments, problem)
-    elif isinstance(cls, type) and isinstance(value, list | tuple):
+    if isinstance(cls, type) and isinstance(value, list | tuple):
         return _from_list(value, cls, arguments, problem)
     raise problem
 
@@ -62,8 +64,10 @@ def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], prob
     item_type = arguments[1] if len(arguments) > 1 else Any
     items = {convert(key, key_type): convert(item, item_type) for key, item in value.items()}
     if cls is defaultdict:
-        factory = get_origin(item_type) or item_type
-        return defaultdict(factory if factory in (int, float, str, list, set, dict, Counter, deque) else None, items)
+        # Plain data does not record the factory, so the class of the items serves as one if it is a common class.
+        item_class = get_origin(item_type) or item_type
+        factory = item_class if item_class in (int, float, str, list, set, dict, Counter, deque) else None
+        return defaultdict(factory, items)
     return cls(items) if issubclass(cls, dict) else items
 
 

@@ -100,9 +100,9 @@ def sorted_in_slices(items: Iterator[Any], key_for: Callable[[set[type]], Callab
     """
     unsorted: list[Any] = []
     types: set[type] = set()
-    while part := [*islice(items, SLICE)]:
-        unsorted += part
-        types.update(map(type, part))
+    while batch := [*islice(items, SLICE)]:
+        unsorted += batch
+        types.update(map(type, batch))
     key = key_for(types)
     if len(unsorted) <= SLICE:
         yield from sorted(unsorted, key=key)
@@ -112,8 +112,9 @@ def sorted_in_slices(items: Iterator[Any], key_for: Callable[[set[type]], Callab
     ranges: list[list[Any]] = [[] for _ in range(len(borders) + 1)]
     while unsorted:
         item = unsorted.pop()
-        ranges[bisect(borders, item if key is None else key(item))].append(item)
-    ranges.reverse()
+        sort_key = item if key is None else key(item)
+        ranges[bisect(borders, sort_key)].append(item)
+    ranges.reverse()  # so that `pop` takes the lowest range first
     while ranges:
         yield from sorted(ranges.pop(), key=key)
 
@@ -122,7 +123,8 @@ def rank(value: Any) -> tuple[str, Any]:
     """Return a key by which any two values can be sorted."""
     cls: type = type(value)
     if cls in SCALARS:
-        if value != value:  # noqa: PLR0124
+        is_nan = value != value  # noqa: PLR0124
+        if is_nan:
             return "nan", 0
         return cls.__name__, 0 if value is None else value
     if isinstance(value, type | FunctionType):
@@ -314,13 +316,22 @@ def kind_of(cls: type) -> Kind | None:
     base = next((base for base in cls.__mro__ if base in KINDS), None)
     if base is not None:
         return KINDS[base]
-    # Any other class can be kept only if its attributes are all that it holds.
+    return OBJECT if _holds_only_attributes(cls) else None
+
+
+def _holds_only_attributes(cls: type) -> bool:
+    """Return whether an instance can be rebuilt from its attributes alone.
+
+    That is not assumed of a class that is written in C or has its own `__new__`. Among the classes of the
+    standard library, it is assumed only of dataclasses.
+    """
+    classes_below_object = cls.__mro__[:-1]
     is_written_in_python = all(
-        "__dict__" in vars(base) or "__slots__" in vars(base) or base.__dictoffset__ for base in cls.__mro__[:-1]
+        "__dict__" in vars(base) or "__slots__" in vars(base) or base.__dictoffset__ for base in classes_below_object
     )
     is_standard = cls.__module__.partition(".")[0] in sys.stdlib_module_names and not dataclasses.is_dataclass(cls)
     has_default_new: bool = cls.__new__ is object.__new__
-    return OBJECT if is_written_in_python and has_default_new and not is_standard else None
+    return is_written_in_python and has_default_new and not is_standard
 
 
 @functools.lru_cache(maxsize=1024)

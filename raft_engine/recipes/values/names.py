@@ -59,6 +59,15 @@ def _long_name(cls: type) -> str:
     return f"{cls.__module__}:{cls.__qualname__}"
 
 
+def _imported_record(long_name: str) -> type | None:
+    """Return the dataclass, struct, enum or named tuple called `module:name`, if its module is already imported."""
+    module, _, qualified_name = long_name.partition(":")
+    definition: Any = sys.modules.get(module)
+    for attribute in qualified_name.split("."):
+        definition = getattr(definition, "__dict__", {}).get(attribute)
+    return definition if isinstance(definition, type) and is_record(definition) else None
+
+
 class Names:
     """The classes and functions that the state of one replicated class may refer to, by name.
 
@@ -184,8 +193,10 @@ class Names:
     def add_function(self, name: str, function: FunctionType) -> None:
         """Add a function and the lambdas in it, which may be the factory of a `defaultdict`."""
         self._add(f"{name}()", function.__code__, function)
-        inner = [code for code in function.__code__.co_consts if isinstance(code, CodeType) and code.co_name == "<lambda>"]
-        for number, code in enumerate(inner):
+        constants = function.__code__.co_consts
+        lambdas = [code for code in constants if isinstance(code, CodeType) and code.co_name == "<lambda>"]
+        for number, code in enumerate(lambdas):
+            # A factory takes no arguments. A lambda that captures variables cannot be rebuilt from its code alone.
             if not code.co_freevars and not code.co_argcount:
                 self.add_function(f"{name}.{number}", FunctionType(code, function.__globals__))
 
@@ -202,9 +213,12 @@ class Names:
     def name_of(self, found: Any) -> str | None:
         """Return the name of a class or function, or None if `find` could not resolve that name."""
         if isinstance(found, FunctionType):
-            # Functions with the same code may have captured different values, and `find` returns only one of them.
             name = self._names.get(found.__code__)
-            return name if name is not None and self._by_name[name].__closure__ == found.__closure__ else None
+            if name is None:
+                return None
+            # Functions with the same code may have captured different values, and `find` returns only one of them.
+            has_same_closure = self._by_name[name].__closure__ == found.__closure__
+            return name if has_same_closure else None
         name = self._names.get(found) or f"{found.__module__}:{found.__qualname__}"
         return name if self.find(name) is found else None
 
@@ -214,8 +228,4 @@ class Names:
             return self._by_name[name]
         if name in self.aliases or name in self._long:
             return self.aliases.get(name) or self._long[name]
-        module, _, path = name.partition(":")
-        found: Any = sys.modules.get(module)
-        for part in path.split("."):
-            found = getattr(found, "__dict__", {}).get(part)
-        return found if isinstance(found, type) and is_record(found) else None
+        return _imported_record(name)

@@ -60,7 +60,9 @@ def with_sorted_sets(value: Any) -> Any:
         return value if SCALARS.issuperset(map(type, value)) else [*map(with_sorted_sets, value)]
     if isinstance(value, _UNORDERED):
         return [*map(with_sorted_sets, in_order(value))]
-    return [*map(with_sorted_sets, value)] if type(value) is deque else value
+    if type(value) is deque:
+        return [*map(with_sorted_sets, value)]
+    return value
 
 
 def is_too_deep(decoded: object) -> bool:
@@ -89,43 +91,42 @@ def _pieces(value: Any) -> Iterator[bytes]:
     """Yield the encoding of a value in pieces: for a container, its head and then batches of its items."""
     if isinstance(value, dict):
         yield _head(len(value), _FIXMAP, _MAP_16)
-        yield from _batches(((key, value[key]) for key in _sorted(value)), dict)
+        yield from _batches(((key, value[key]) for key in _sorted(value)), is_map=True)
     elif isinstance(value, list | tuple):
         yield _head(len(value), _FIXARRAY, _ARRAY_16)
-        yield from _batches(((None, item) for item in value), _items)
+        yield from _batches(((None, item) for item in value), is_map=False)
     elif isinstance(value, set | frozenset):
         yield _head(len(value), _FIXARRAY, _ARRAY_16)
-        yield from _batches(((None, item) for item in _sorted(value)), _items)
+        yield from _batches(((None, item) for item in _sorted(value)), is_map=False)
     else:
         yield encode(value)
 
 
-def _batches(pairs: Iterator[tuple[Any, Any]], collect: Any) -> Iterator[bytes]:
+def _batches(pairs: Iterator[tuple[Any, Any]], *, is_map: bool) -> Iterator[bytes]:
     """Encode the items of a container, many in one call. A large item is encoded by itself.
 
     Args:
-        pairs: The keys and items. For a sequence, each key is None.
-        collect: Turns some pairs into a container to encode: `dict`, or `_items` for a sequence.
+        pairs: The keys and items. Only a map has keys, so for an array each key is None.
     """
     batch: list[tuple[Any, Any]] = []
     weight = 0
     for key, item in pairs:
         size = _size(item) if isinstance(item, _CONTAINERS) else 0
         if size > SLICE:
-            yield _without_head(batch, collect)
+            yield _without_head(batch, is_map=is_map)
             batch = []
             weight = 0
-            if collect is dict:
+            if is_map:
                 yield encode(key)
             yield from _pieces(item)
             continue
         batch.append((key, item))
         weight += 1 + size
         if weight >= SLICE:
-            yield _without_head(batch, collect)
+            yield _without_head(batch, is_map=is_map)
             batch = []
             weight = 0
-    yield _without_head(batch, collect)
+    yield _without_head(batch, is_map=is_map)
 
 
 def _size(container: Any) -> int:
@@ -142,23 +143,21 @@ def _size(container: Any) -> int:
     return size
 
 
-def _without_head(batch: list[tuple[Any, Any]], collect: Any) -> bytes:
+def _without_head(batch: list[tuple[Any, Any]], *, is_map: bool) -> bytes:
     """Encode a batch as a map or array, and cut off the head, so that the items continue the enclosing container."""
     head_bytes = len(_head(len(batch), _FIXARRAY, _ARRAY_16))  # the head of a map is equally long
-    return encode(collect(batch))[head_bytes:]
+    container = dict(batch) if is_map else [item for _, item in batch]
+    return encode(container)[head_bytes:]
 
 
-def _items(batch: list[tuple[Any, Any]]) -> list[Any]:
-    return [item for _, item in batch]
-
-
-def _head(count: int, short: int, long: int) -> bytes:
-    """Return the head of a msgpack map or array. `short` and `long` are its type bytes for 4-bit and 16-bit counts."""
+def _head(count: int, type_for_4_bits: int, type_for_16_bits: int) -> bytes:
+    """Return the head of a msgpack map or array, with the type byte that suits the size of the count."""
     if count < 16:
-        return bytes([short | count])
+        return bytes([type_for_4_bits | count])
     if count < 1 << 16:
-        return bytes([long]) + count.to_bytes(2, "big")
-    return bytes([long + 1]) + count.to_bytes(4, "big")
+        return bytes([type_for_16_bits]) + count.to_bytes(2, "big")
+    type_for_32_bits = type_for_16_bits + 1
+    return bytes([type_for_32_bits]) + count.to_bytes(4, "big")
 
 
 def _sorted(keys: Any) -> Iterator[Any]:
