@@ -88,10 +88,13 @@ class RemoteClient:
         return self.style.run(self._query(_checked(request), request.finish))
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        if unless is None and wait_s <= 0:
-            return self.style.run(self._query(request, lambda reply: reply))
-        watch_s = 0 if unless is None else min(wait_s, WATCH_S)
-        return self.style.run(self._ask(request, self._timeout_s, unless, watch_s))
+        """Run a query, and return its undecoded `Reply`. A member may wait for a result other than `unless`."""
+        if unless is not None:
+            return self.style.run(self._ask(request, self._timeout_s, unless, watch_s=min(wait_s, WATCH_S)))
+        # There is no result to compare with, so the member answers at once.
+        if wait_s <= 0:  # the caller does not wait, so this is an ordinary query, which passes `_gate`
+            return self.style.run(self._query(request, finish=lambda reply: reply))
+        return self.style.run(self._ask(request, self._timeout_s, unless=None, watch_s=0))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
         raise TypeError(
@@ -127,9 +130,9 @@ class RemoteClient:
         gates = self._process.get().gates
         loop = asyncio.get_running_loop()
         if loop not in gates:
-            for earlier in gates.copy():
-                if earlier.is_closed():
-                    gates.pop(earlier, None)
+            for other_loop in gates.copy():
+                if other_loop.is_closed():
+                    gates.pop(other_loop, None)
             gates[loop] = asyncio.Semaphore(CALLS_MAX)
         return gates[loop]
 
@@ -137,7 +140,10 @@ class RemoteClient:
         return await Session.open_within(self._send, timeout_s, lambda: "", self.style, self._scale)
 
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
-        """Make one attempt to send a session's write. Members do not report the log id of the write."""
+        """Make one attempt to send a write, which either opens the session or is one of its numbered commands.
+
+        Members do not report the log id of a write, so every outcome has `BEFORE_LOG` in its place.
+        """
         numbered = split_data(data)
         endpoints = self._process.get().endpoints
         if numbered is None:  # the write that opens the session
@@ -145,7 +151,8 @@ class RemoteClient:
             plain = None
         else:
             request = _SENDING.get()
-            if request.method.recipes_since > PLAIN_VERSION:  # this command has no plain form
+            has_plain_form = request.method.recipes_since <= PLAIN_VERSION
+            if not has_plain_form:
                 endpoints.try_exact()
             to_leader = not request.method.is_renewal
             plain = functools.partial(_plain_write, numbered, request)
@@ -159,37 +166,39 @@ class RemoteClient:
             detail = f"{error}; clients can write after every initial member has started at least once"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
         if data == OPEN:
-            return WriteOutcome(BEFORE_LOG, msgspec.msgpack.decode(reply.value))
+            session_id = msgspec.msgpack.decode(reply.value)
+            return WriteOutcome(BEFORE_LOG, session_id)
         return WriteOutcome(BEFORE_LOG, reply)
 
     async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
         """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`.
 
         A query of the application carries a random *ticket* in its field `now_ms`. By that ticket, a member
-        recognises a further attempt of a query that it is still running (`slow_queries.py`).
+        recognises a further attempt of a query that it is still running (`slow_queries.py`). A member answers
+        a query with a ticket without waiting for a change, so a long poll is sent without the ticket.
         """
         watch_until = time.monotonic() + watch_s
         stay_until = time.monotonic() + PATIENCE * timeout_s
-        data = request.data
+        with_ticket = request.data
         if not request.method.is_built_in:
-            call = decode_any_call(data)
+            call = decode_any_call(request.data)
             if isinstance(call, ExactCall):
                 ticket = secrets.randbits(63)
-                data = msgspec.structs.replace(call, now_ms=ticket).encoded()
+                with_ticket = msgspec.structs.replace(call, now_ms=ticket).encoded()
 
-        async def send(query: bytes, limit_s: float) -> Reply:
-            left_s = max(0.0, watch_until - time.monotonic())
-            if left_s:  # a long poll is sent without the ticket, with which a member would answer at once
-                query = request.data
-            watch_ms = int(left_s * 1000 + 0.999)  # rounded up
-            body: dict[str, object] = {"data": query, "unless": unless, "watch_ms": watch_ms}
+        async def attempt(query: bytes, limit_s: float) -> Reply:
+            watch_left_s = max(0.0, watch_until - time.monotonic())
+            is_long_poll = watch_left_s > 0
+            data = request.data if is_long_poll else query
+            watch_ms = int(watch_left_s * 1000 + 0.999)  # rounded up
+            body: dict[str, object] = {"data": data, "unless": unless, "watch_ms": watch_ms}
             endpoints = self._process.get().endpoints
             post = functools.partial(
                 endpoints.post,
                 "/v1/queries",
                 body,
                 limit_s,
-                watch_s=left_s,
+                watch_s=watch_left_s,
                 plain=request.plain,
                 stay_until=stay_until,
                 to_leader=request.method.is_built_in,
@@ -202,11 +211,12 @@ class RemoteClient:
             return await post()
 
         try:
-            reply, _ = await until_answered(send, data, timeout_s + watch_s, lambda: "", self.style, self._scale)
+            reply, _ = await until_answered(attempt, with_ticket, timeout_s + watch_s, lambda: "", self.style, self._scale)
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-        # An older member does not recognise a hash in `unless`, and returns the unchanged result at once.
+        # For a large result, `unless` is only its hash. A member before 0.5.0 does not recognise the hash, and
+        # returns the unchanged result at once. The pause keeps the caller from polling it in a tight loop.
         is_unchanged_large_result = unless and reply.value != unless and fingerprint(reply.value) == unless
         if is_unchanged_large_result:
             await self.style.sleep(min(watch_s, REPEAT_S))
@@ -227,28 +237,47 @@ def _checked(request: Request) -> Request:
 
 def _without_state(kind: type[Machine], machine: Machine) -> type[Machine]:
     """Return a subclass that warns if the empty state is read, and hides the engine's methods from `dir`."""
-    built_in = {name for name, method in machine.raft_state.commands.items() if method.is_built_in}
-    hidden = {*RESERVED, *dir(Replicated), *vars(machine), *built_in}
+    namespace = {
+        "__dir__": _dir_without_engine(machine),
+        "__module__": kind.__module__,
+        "__qualname__": kind.__qualname__,
+        "__doc__": kind.__doc__,
+    }
+    subclass = types.new_class(kind.__name__, (kind,), exec_body=lambda body: body.update(namespace))
+    state_attributes = declared(kind).keys() & vars(machine).keys()
+    for name in state_attributes:
+        setattr(subclass, name, _property_that_warns(kind, name))
+    return subclass
+
+
+def _dir_without_engine(machine: Replicated) -> Callable[[object], list[str]]:
+    """Return a `__dir__` method that leaves out the engine's names and the attributes of `machine`."""
+    built_in_commands = {name for name, method in machine.raft_state.commands.items() if method.is_built_in}
+    hidden = {*RESERVED, *dir(Replicated), *vars(machine), *built_in_commands}
 
     def is_shown(name: str) -> bool:
-        return name.startswith("__") or not (name in hidden or name.startswith("raft_"))
+        if name.startswith("__"):
+            return True
+        return name not in hidden and not name.startswith("raft_")
 
-    def names(self: object) -> list[str]:
+    def shown_names(self: object) -> list[str]:
         return [name for name in object.__dir__(self) if is_shown(name)]
 
-    def empty(name: str) -> property:
-        def read(self: object) -> object:
-            text = f"{kind.__name__}.{name} is always empty in a process that uses connect; read it in a @query method"
-            warnings.warn(text, RuntimeWarning, stacklevel=2)
-            return vars(self)[name]
+    return shown_names
 
-        return property(read, lambda self, value: vars(self).update({name: value}))
 
-    members = {"__dir__": names, "__module__": kind.__module__, "__qualname__": kind.__qualname__, "__doc__": kind.__doc__}
-    subclass = types.new_class(kind.__name__, (kind,), exec_body=lambda body: body.update(members))
-    for name in declared(kind).keys() & vars(machine).keys():
-        setattr(subclass, name, empty(name))
-    return subclass
+def _property_that_warns(kind: type[Replicated], name: str) -> property:
+    """Return a property that behaves like the ordinary attribute `name`, but warns each time it is read."""
+
+    def read(self: object) -> object:
+        text = f"{kind.__name__}.{name} is always empty in a process that uses connect; read it in a @query method"
+        warnings.warn(text, RuntimeWarning, stacklevel=2)
+        return vars(self)[name]
+
+    def write(self: object, value: object) -> None:
+        vars(self)[name] = value
+
+    return property(read, write)
 
 
 def connected(

@@ -98,7 +98,7 @@ __all__ = ["RECIPES_VERSION", "Client", "NotYetSupported", "Replicated", "Unknow
 
 FAILURES_MAX: Final = 100
 """How many failures of commands are kept, so that a retried call gets the original exception."""
-_OWN_ENTRIES: Final[dict[str, type]] = {
+_INTERNAL_ENTRIES: Final[dict[str, type]] = {
     REPORT: Report,
     ANNOUNCEMENT: Announcement,
     DEPLOYMENT: Deployment,
@@ -107,6 +107,8 @@ _OWN_ENTRIES: Final[dict[str, type]] = {
     RESET.name: TimeReset,
 }
 """The entries of this package that call no command: the type of their arguments, by their name."""
+_SET_FOR_EACH_COMMAND: Final = ("index", "applying_thread")
+"""Attributes that the engine assigns for each command, and that are not state."""
 T = TypeVar("T")
 
 
@@ -212,8 +214,11 @@ class Replicated(ServedMachine):
             is_new_set = name in self._raft_sets and type(value) is set
             if is_new_set and self.raft_state.is_recorded and not self.raft_state.keeps_plain_calls:
                 value = SortedSet(value)  # it iterates in the same order on every node
-            if self._raft_tracker and name not in self._raft_tracker.used and name not in ("index", "applying_thread"):
-                self._raft_tracker.note_assignment(name)
+            # The tracker must see each assignment that may turn an attribute into state.
+            tracker = self._raft_tracker
+            may_become_state = tracker and name not in tracker.used and name not in _SET_FOR_EACH_COMMAND
+            if may_become_state:
+                tracker.note_assignment(name)
             super().__setattr__(name, value)
 
     # -- the application's side --------------------------------------------------------------------
@@ -265,12 +270,13 @@ class Replicated(ServedMachine):
 
     def _raft_send(self, what: Method[..., Any], arguments: dict[str, Any], then: Callable[[Any], Any] | None) -> Any:
         client = self.raft_client
+        is_command = isinstance(what, Command)
         try:
-            request = Request(self.raft_codec, what, arguments, "" if isinstance(what, Command) else WANTS_COLUMNS)
+            request = Request(self.raft_codec, what, arguments, "" if is_command else WANTS_COLUMNS)
         except Rejected as error:  # raise the error where the call is awaited, like a member's refusal
             return client.style.run(_raise(error))
         request.then = then
-        return client.call(request) if isinstance(what, Command) else client.query(request)
+        return client.call(request) if is_command else client.query(request)
 
     @property
     def raft_is_inside(self) -> bool:
@@ -358,9 +364,10 @@ class Replicated(ServedMachine):
         call = decoded(data)
         keeps_plain = self.raft_state.keeps_plain_calls
         if isinstance(call, ExactCall):
-            # A cluster that keeps plain calls accepts the exact form only for built-in queries.
-            if keeps_plain and not getattr(self._raft_queries.get(call.name), "is_built_in", False):
-                raise PlainOnly(KEEPS_PLAIN)
+            if keeps_plain:  # such a cluster accepts the exact form only for built-in queries
+                named_query = self._raft_queries.get(call.name)
+                if named_query is None or not named_query.is_built_in:
+                    raise PlainOnly(KEEPS_PLAIN)
             check_fit(self.raft_codec, call, members, is_command=False)
             what: Method[..., Any] = self._raft_queries[call.name]
         else:
@@ -376,14 +383,15 @@ class Replicated(ServedMachine):
 
         leases = self.raft_state.leases
         try:
-            # A query has no program, so that field holds an option. A watched query judges leases only by
-            # their recorded ages, on which all nodes agree.
+            # Only a command names a program. In a query, the field `program` holds an option such as `WATCHED`.
             is_watched = isinstance(call, ExactCall) and call.program == WATCHED
+            # A watched query judges leases only by their recorded ages, on which all nodes agree.
             leases.ignores_clock = is_watched and self.raft_state.is_recorded
             run = functools.partial(what.run, typed=typed)
             result = self.raft_reading(run) if keeps_plain else self._raft_in_context(self.raft_reading, run)
             return Reply(self._raft_encoded(result, call))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
+            # A query changes nothing, so even a fault of this node goes to the caller instead of stopping the node.
             return self._raft_failure(error) or Failure(cast("Exception", error))
         finally:
             leases.ignores_clock = False
@@ -442,8 +450,8 @@ class Replicated(ServedMachine):
         if isinstance(call, ExactCall):
             if not call.program:
                 raise ValueError("no member has checked the arguments")
-        elif call.name in _OWN_ENTRIES:
-            msgspec.convert(call.arguments, _OWN_ENTRIES[call.name])
+        elif call.name in _INTERNAL_ENTRIES:
+            msgspec.convert(call.arguments, _INTERNAL_ENTRIES[call.name])
         else:
             self._raft_command(call).checked(call.arguments, len(data))
 
@@ -478,25 +486,25 @@ class Replicated(ServedMachine):
 
         session, serial, floor, data = numbered
         call = decode_any_call(data)
-        is_answered, kept = sessions.find(session, serial, floor)
+        is_answered, stored_result = sessions.find(session, serial, floor)
         if not is_answered:
             result = self._raft_run(call, entry.index)
             sessions.keep(session, serial, _kept(result, is_exact=isinstance(call, ExactCall)))
             if isinstance(result, Failure):
-                self._raft_failures[session, serial] = result
-                if len(self._raft_failures) > FAILURES_MAX:
-                    oldest = next(iter(self._raft_failures))
-                    del self._raft_failures[oldest]
+                _remember_failure(self._raft_failures, session, serial, result)
             return result
 
-        # The write is not applied now. Rebuild the outcome of its first attempt, if that is still known.
-        if isinstance(kept, Expired):
-            return kept
-        if isinstance(call, Call) and call.name in _OWN_ENTRIES:
+        # The write is a retry, or its session has expired. It is not applied.
+        if isinstance(stored_result, Expired):
+            return stored_result
+        is_plain = isinstance(call, Call)
+        if is_plain and call.name in _INTERNAL_ENTRIES:
             return None
         what = self._raft_command(call)
-        outcome = self._raft_failures.get((session, serial)) or what.result_again(kept)
-        if isinstance(outcome, Reply) and isinstance(call, Call):
+        # The session table has only the type of an exception, so the original failure is preferred.
+        original_failure = self._raft_failures.get((session, serial))
+        outcome = original_failure or what.result_again(stored_result)
+        if is_plain and isinstance(outcome, Reply):  # a plain entry returns the result itself, as in `_raft_run`
             return self.raft_codec.decode_result(what, outcome.value)
         return outcome
 
@@ -504,34 +512,40 @@ class Replicated(ServedMachine):
         """Apply a call.
 
         Returns:
-            None for one of `_OWN_ENTRIES`, and a `Failure` if the command raised an exception. Otherwise the
+            None for one of `_INTERNAL_ENTRIES`, and a `Failure` if the command raised an exception. Otherwise the
             command's result, either encoded in a `Reply` or as a copy that shares nothing with the state.
         """
         state = self.raft_state
-        if isinstance(call, Call) and call.name in _OWN_ENTRIES:
-            self._raft_note(msgspec.convert(call.arguments, _OWN_ENTRIES[call.name]), index)
+        if isinstance(call, Call) and call.name in _INTERNAL_ENTRIES:
+            self._raft_note(msgspec.convert(call.arguments, _INTERNAL_ENTRIES[call.name]), index)
             return None
-        # A member that cannot carry out the call must stop here, or its state would differ.
+
+        # An error in this step is not caught. A member that cannot carry out the call must stop, or its
+        # state would differ from that of the others.
         what = self._raft_command(call)
-        # `aside` names the attributes that some member lacks. The tracker hides their values from the command.
-        aside = self._raft_replay.set_aside_for(call, index) if isinstance(call, ExactCall) else ()
+        # The tracker hides from the command the values of the attributes that some member lacks.
+        hidden_attributes = self._raft_replay.set_aside_for(call, index) if isinstance(call, ExactCall) else ()
         typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
 
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
+
+        # Note the two cases in which the effect of the command may depend on this node's version of the class.
         if not state.is_recorded:
             self._raft_has_run_plain = True
         code_of_members = state.programs.code
-        if state.code and code_of_members and not what.is_built_in:
+        can_compare_code = state.code and code_of_members
+        if can_compare_code and not what.is_built_in:
             self._raft_has_recomputed = state.code not in code_of_members.values()
+
         is_state_exact = state.is_exact  # this depends on the version of the state, not on the form of the call
         if is_state_exact:
             what.make_repeatable(typed)
 
-        is_tracked = bool(aside) or not what.is_built_in
+        is_tracked = bool(hidden_attributes) or not what.is_built_in
         self.applying_thread = get_ident()
         try:
-            with state.tracker.command(aside) if is_tracked else contextlib.nullcontext():
+            with state.tracker.command(hidden_attributes) if is_tracked else contextlib.nullcontext():
                 result = self._raft_in_context(what.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure(error)
@@ -545,12 +559,12 @@ class Replicated(ServedMachine):
             if is_state_exact:
                 state.after_command()
 
-        # Encode or copy the result now, before the next command can change the objects in it. It is copied if
-        # the entry is plain, if both the caller and the cluster use plain calls, or if it cannot be encoded.
-        if isinstance(call, ExactCall) and not (call.wants_plain and state.keeps_plain_calls):
-            with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
-                return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
-        return detached(result, self)
+        # Encode or copy the result now, before the next command can change the objects in it.
+        if not isinstance(call, ExactCall) or (call.wants_plain and state.keeps_plain_calls):
+            return detached(result, self)  # the entry is plain, or both the caller and the cluster use plain calls
+        with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
+            return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
+        return detached(result, self)  # the result cannot be encoded
 
     def _raft_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of(error)`, after copying the error's arguments and attributes so that
@@ -562,10 +576,11 @@ class Replicated(ServedMachine):
         return failure_of(error)
 
     def _raft_note(self, note: Report | Announcement | Expectation | TimeNote | TimeReset, index: int) -> None:
-        """Apply one of `_OWN_ENTRIES`."""
+        """Apply one of `_INTERNAL_ENTRIES`."""
         state = self.raft_state
         if isinstance(note, Announcement):
-            state.wants_snapshot |= self._raft_has_run_plain and not state.is_recorded
+            if self._raft_has_run_plain and not state.is_recorded:
+                state.wants_snapshot = True  # so that the commands from before version 4 are never replayed
             record(state, note)
         elif isinstance(note, Expectation):
             state.programs = msgspec.structs.replace(state.programs, expected=note.program)
@@ -582,9 +597,9 @@ class Replicated(ServedMachine):
         state = self.raft_state
         if report == Report(CALLS, PLAIN_VERSION) and state.version >= TRACKED:
             return  # a late report must not switch the cluster back to plain calls
-        is_late_for_state = report.node == CLUSTER and state.is_exact  # it could lower the version of the state
-        if not is_late_for_state:
-            self.raft_versions[report.node] = report.version
+        if report.node == CLUSTER and state.is_exact:
+            return  # a late report must not lower the version of the state
+        self.raft_versions[report.node] = report.version
         if not state.is_exact and self.raft_all_know(EXACT, report.members):
             state_reading.become_exact(state)
 
@@ -613,11 +628,19 @@ async def _raise(error: Exception) -> None:
     raise error
 
 
+def _remember_failure(failures: dict[tuple[int, int], Failure], session: int, serial: int, failure: Failure) -> None:
+    """Add the failure of a write to `failures`, and forget the oldest one if there are too many."""
+    failures[session, serial] = failure
+    if len(failures) > FAILURES_MAX:
+        oldest = next(iter(failures))
+        del failures[oldest]
+
+
 def _plain_arguments(what: Command[..., Any], call: Call) -> dict[str, Any]:
     """Convert the arguments of a plain entry, as the release that wrote the entry did.
 
-    A validator may now refuse a value that it once accepted, so the second attempt calls no
-    validator.
+    A validator may refuse a value that it accepted when the entry was written. So if the usual
+    conversion fails, the arguments are converted again without validators.
 
     Raises:
         UnknownCall: The arguments do not fit the command.

@@ -11,6 +11,7 @@ stored and sent, so they cannot be renamed:
   only if it still has this index, so a renewal that came in between is safe.
 
 The waiters for one lock that have the same process and `ttl_ms` share one lease on their places.
+`places` is the dict of those leases for one lock. It maps the key of each lease (`_key_of`) to its `changed`.
 """
 
 from __future__ import annotations
@@ -167,37 +168,34 @@ class SharedState(Replicated):
         )
 
     def raft_leases(self) -> Iterator[Lease]:
-        # A subclass may keep data of any type under these names.
-        if isinstance(self.locks, dict):
-            for held in self.locks.values():
-                if isinstance(held, LockState):
-                    yield held.changed, held.ttl_ms
+        """Yield the leases of the locks' holders, of the places in their queues, and of the claims."""
+        for _, held in _lock_states(self.locks):
+            yield held.changed, held.ttl_ms
         for places in self.raft_state.leases.recorded.waiters.values():
-            yield from ((changed, _ttl_of(key)) for key, changed in places.items())
-        if not isinstance(self.dicts, dict):
-            return
-        for name, claims in self.dicts.items():
-            if isinstance(name, str) and name.startswith(CLAIMS):
-                for claim in claims.values():
-                    if _is_stored_claim(claim):
-                        _, _, changed, ttl_ms = claim
-                        yield changed, ttl_ms
+            for key, changed in places.items():
+                yield changed, _ttl_of(key)
+        yield from _leases_of_claims(self.dicts)
 
     def raft_time_noted(self) -> None:
         """Remove the waiters whose leases have expired by the recorded ages. Also free an expired lock that has no waiters."""
         recorded = self.raft_state.leases.recorded
+
+        def has_expired(changed: int, ttl_ms: int) -> bool:
+            return recorded.ages.get(changed, 0) >= ttl_ms
+
         for name, places in [*recorded.waiters.items()]:
-            expired_keys = {key for key, changed in places.items() if recorded.ages.get(changed, 0) >= _ttl_of(key)}
+            expired_keys = {key for key, changed in places.items() if has_expired(changed, _ttl_of(key))}
             if name not in self.locks:
                 del recorded.waiters[name]
             elif expired_keys:
-                self._raft_keep_waiters(
-                    name, [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in expired_keys]
-                )
-        if self.raft_state.version >= TRACKED and isinstance(self.locks, dict):
-            for name, held in [*self.locks.items()]:
-                if isinstance(held, LockState) and not held.waiting and recorded.ages.get(held.changed, 0) >= held.ttl_ms:
-                    self._pass_on(name, ())
+                live_waiters = [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in expired_keys]
+                self._raft_keep_waiters(name, live_waiters)
+
+        if self.raft_state.version < TRACKED:
+            return
+        for name, held in [*_lock_states(self.locks)]:  # a copy, because the loop removes locks
+            if not held.waiting and has_expired(held.changed, held.ttl_ms):
+                self._pass_on(name, ())
 
     def may_take_long(self) -> bool:
         """Return False, because every command of `Shared` is short."""
@@ -254,19 +252,21 @@ class SharedState(Replicated):
         """
         held = self.locks.get(name)
         reads_grants = owner.endswith(READS_GRANTS)
-        if held is not None and held.owner == owner and reads_grants:
+        if held is None:
+            return Turn(must_ask=True)
+        if held.owner == owner:  # the lock was passed to the waiter
+            if not reads_grants:
+                return Turn(must_ask=True)
             places = self.raft_state.leases.recorded.waiters.get(name, {})
             newest_index = max(held.token, held.changed, *places.values())
             return held.token, held.changed, newest_index
-        if held is None or held.owner == owner:
-            return Turn(must_ask=True)
         if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
             return Turn(must_ask=True, expired=held.changed)
         has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
-        holder = held.owner if process_of(held.owner) == process_of(owner) else ""
+        local_holder = held.owner if process_of(held.owner) == process_of(owner) else ""
         if has_lost_place:
-            return Turn(must_ask=True, holder=holder)
-        return holder if reads_grants else Turn(must_ask=False, holder=holder)
+            return Turn(must_ask=True, holder=local_holder)
+        return local_holder if reads_grants else Turn(must_ask=False, holder=local_holder)
 
     @query
     def _lock_info(self, name: str) -> LockInfo:
@@ -305,8 +305,10 @@ class SharedState(Replicated):
     def dict_swap(self, name: str, key: str, old: Any, new: Any) -> bool:
         values = self.dicts.setdefault(name, {})
         current = values.get(key)
-        # NaN differs from itself, but its encoding does not
-        if current != old and not (self.raft_state.is_exact and encode_in_order(current) == encode_in_order(old)):
+        differs = bool(current != old)
+        if differs and self.raft_state.is_exact:  # NaN differs from itself, but its encoding does not
+            differs = encode_in_order(current) != encode_in_order(old)
+        if differs:
             self._forget_if_empty(self.dicts, name)
             return False
         values[key] = new
@@ -342,10 +344,11 @@ class SharedState(Replicated):
 
     @recipe_command(since=3)
     def _delete_name(self, kind: Kind, name: str) -> bool:
-        claims = [*self.dicts.get(CLAIMS + name, ())] if kind == "queues" else []
-        for token in claims:
+        claim_tokens = [*self.dicts.get(CLAIMS + name, ())] if kind == "queues" else []
+        for token in claim_tokens:
             self._raft_set_claim(name, int(token), None)
-        return getattr(self, kind).pop(name, None) is not None or bool(claims)
+        had_value = getattr(self, kind).pop(name, None) is not None
+        return had_value or bool(claim_tokens)
 
     def _forget_if_empty(self, values: Values, name: str) -> None:
         if self.raft_state.is_exact and not values.get(name):  # members of version 2 keep the name of an empty value
@@ -417,10 +420,15 @@ class SharedState(Replicated):
         `lock_queue`.
         """
         held = self.locks.get(name)
-        if held is None or held.changed == expired or held.owner == owner:
-            token = held.token if held is not None and held.owner == owner else self.index
-            self.locks[name] = LockState(owner, token, self.index, ttl_ms, held.waiting if held is not None else ())
-            self.raft_state.leases.start(self.index)
+        if held is not None and held.changed != expired and held.owner != owner:
+            return held  # another caller keeps the lock
+        if held is None:
+            self.locks[name] = LockState(owner, self.index, self.index, ttl_ms)
+        elif held.owner == owner:  # a renewal keeps the token
+            self.locks[name] = LockState(owner, held.token, self.index, ttl_ms, held.waiting)
+        else:  # the holder's lease has expired
+            self.locks[name] = LockState(owner, self.index, self.index, ttl_ms, held.waiting)
+        self.raft_state.leases.start(self.index)
         return self.locks[name]
 
     @command
@@ -434,13 +442,15 @@ class SharedState(Replicated):
         """
         held = self.locks.get(name)
         if held is not None and held.changed == expired and held.owner != owner:
-            dead = process_of(held.owner)
-            held = self._pass_on(name, [waiter for waiter in held.waiting if process_of(waiter.owner) != dead])
-        if held is None:
+            dead_process = process_of(held.owner)
+            live_waiters = [waiter for waiter in held.waiting if process_of(waiter.owner) != dead_process]
+            held = self._pass_on(name, live_waiters)
+
+        if held is None:  # take the free lock
             held = LockState(owner, self.index, self.index, ttl_ms)
-        elif held.owner == owner:
+        elif held.owner == owner:  # renew the lock, which keeps its token
             held = LockState(owner, held.token, self.index, ttl_ms, held.waiting)
-        elif all(waiter.owner != owner for waiter in held.waiting):
+        elif all(waiter.owner != owner for waiter in held.waiting):  # join the queue
             held = LockState(held.owner, held.token, held.changed, held.ttl_ms, (*held.waiting, Waiter(owner, ttl_ms)))
         self.locks[name] = held
         self.raft_state.leases.start(held.changed)
@@ -491,9 +501,10 @@ class SharedState(Replicated):
             del self.locks[name]
             leases.recorded.waiters.pop(name, None)
             return None
-        first = waiting[0]
-        changed = leases.recorded.waiters.get(name, {}).get(_key_of(first), self.index)
-        self.locks[name] = LockState(first.owner, self.index, changed, first.ttl_ms)
+        new_holder = waiting[0]
+        places = leases.recorded.waiters.get(name, {})
+        changed = places.get(_key_of(new_holder), self.index)  # a place without a lease gets a new one
+        self.locks[name] = LockState(new_holder.owner, self.index, changed, new_holder.ttl_ms)
         self._raft_keep_waiters(name, waiting[1:])
         leases.start(changed)
         return self.locks[name]
@@ -501,16 +512,38 @@ class SharedState(Replicated):
     def _raft_keep_waiters(self, name: str, waiting: Sequence[Waiter]) -> None:
         """Replace the queue of a lock, and drop the leases that no waiter has any longer."""
         self.locks[name] = msgspec.structs.replace(self.locks[name], waiting=tuple(waiting))
-        by_lock = self.raft_state.leases.recorded.waiters
-        unused = {*by_lock.get(name, ())}
+        places_by_lock = self.raft_state.leases.recorded.waiters
+        unused_keys = {*places_by_lock.get(name, ())}
         for waiter in waiting:
-            if not unused:  # the queue may be long, and its waiters share a few leases
+            if not unused_keys:  # the queue may be long, and its waiters share a few leases
                 break
-            unused.discard(_key_of(waiter))
-        old_places = by_lock.pop(name, {})
-        places = {key: changed for key, changed in old_places.items() if key not in unused}
+            unused_keys.discard(_key_of(waiter))
+        old_places = places_by_lock.pop(name, {})
+        places = {key: changed for key, changed in old_places.items() if key not in unused_keys}
         if places:
-            by_lock[name] = places
+            places_by_lock[name] = places
+
+
+def _lock_states(locks: object) -> Iterator[tuple[str, LockState]]:
+    """Yield the name and state of each lock in `Shared.locks`, where a subclass may keep data of any type."""
+    if not isinstance(locks, dict):
+        return
+    for name, held in locks.items():
+        if isinstance(held, LockState):
+            yield name, held
+
+
+def _leases_of_claims(dicts: object) -> Iterator[Lease]:
+    """Yield the lease of each claim in `Shared.dicts`, where a subclass may keep data of any type."""
+    if not isinstance(dicts, dict):
+        return
+    for name, claims in dicts.items():
+        if not (isinstance(name, str) and name.startswith(CLAIMS)):
+            continue
+        for claim in claims.values():
+            if _is_stored_claim(claim):
+                _item, _attempt, changed, ttl_ms = claim
+                yield changed, ttl_ms
 
 
 def _is_stored_claim(value: object) -> bool:

@@ -21,7 +21,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -50,33 +50,31 @@ _CHANGED_HINT: Final = "if its type was changed, change it back and give the new
 _LEFT_OUT_HINT: Final = "snapshots before 0.5.0 left it out; if it had changed, stop the clients and see the upgrade notes"
 _LOST_HINT: Final = "start this node with a version of the class that has this attribute"
 
-_Values = tuple[dict[str, Any], dict[str, tuple[str, Any]]]
-"""The values of the class's attributes, and the annotations and values of all others."""
-
 logger = logging.getLogger("raft_engine.recipes")
+
+
+class _Decoded(NamedTuple):
+    """The content of a snapshot or an announcement.
+
+    Attributes:
+        values: The values of this class's attributes and of the other parts of the state, by name.
+        foreign: The annotation and the value of each foreign attribute, by name.
+    """
+
+    values: dict[str, Any]
+    foreign: dict[str, tuple[str, Any]]
 
 
 def restore(state: State, chunks: Iterable[bytes]) -> None:
     """Replace the state. If the data is invalid, raise an exception and change nothing."""
-    rest = iter(chunks)
-    head = b""
-    while len(head) < 2 and (chunk := next(rest, None)) is not None:
-        head += chunk
-    if head.startswith(MARK):
-        values, foreign = _read_exact(state, head, rest)
-    else:
-        plain = msgspec.msgpack.decode(b"".join((head, *rest)), type=dict[str, Any])
-        exact = plain.get(EXACT_FORM)
-        if exact is None:
-            values, foreign = _read_version_2(state, plain)
-        else:  # the snapshot holds both forms
-            values, foreign = _read_exact(state, exact[0], exact[1:])
+    values, foreign = _read_any_version(state, chunks)
     leases = msgspec.msgpack.decode(values[LEASES], type=Recorded) if LEASES in values else Recorded()
     sessions = SessionTable(SESSIONS_MAX)
     if SESSIONS in values:
         sessions.replace(values[SESSIONS])
     versions = msgspec.convert(dict(values[VERSIONS]), dict[int, int])
-    restored = state.tracker.completed({name: value for name, value in values.items() if not name.startswith("-")})
+    stored_attributes = {name: value for name, value in values.items() if not name.startswith("-")}
+    restored_attributes = state.tracker.completed(stored_attributes)
 
     # All data is decoded, so the state can be replaced now.
     state.programs = values.get(PROGRAMS, Programs())
@@ -85,17 +83,36 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
     state.leases.replace(leases)
     state.versions.clear()
     state.versions.update(versions)
-    state.tracker.assign(restored)
+    state.tracker.assign(restored_attributes)
     if EXACT <= state.version < TRACKED:
-        # The snapshots of 0.3.0 and 0.4.0 lack an undeclared attribute that only a helper function assigns.
-        assigned = used_by_commands(state.machine.__class__, deep=True).own
-        for name in sorted(filter(state.tracker.may_be_state, assigned - state.tracker.used)):
-            logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
+        _warn_of_left_out_attributes(state)
     if state.is_exact:
         state.after_command()
 
 
-def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Values:
+def _warn_of_left_out_attributes(state: State) -> None:
+    """Warn of each undeclared attribute that only a helper function assigns. The snapshots of 0.3.0 and 0.4.0 lack those."""
+    assigned = used_by_commands(state.machine.__class__, deep=True).own
+    for name in sorted(filter(state.tracker.may_be_state, assigned - state.tracker.used)):
+        logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
+
+
+def _read_any_version(state: State, chunks: Iterable[bytes]) -> _Decoded:
+    """Decode a snapshot, whose first two bytes tell its version."""
+    rest = iter(chunks)
+    head = b""
+    while len(head) < 2 and (chunk := next(rest, None)) is not None:
+        head += chunk
+    if head.startswith(MARK):
+        return _read_exact(state, head, rest)
+    plain = msgspec.msgpack.decode(b"".join((head, *rest)), type=dict[str, Any])
+    exact_chunks = plain.get(EXACT_FORM)  # a snapshot of version 2 may hold the exact form as well
+    if exact_chunks is None:
+        return _read_version_2(state, plain)
+    return _read_exact(state, exact_chunks[0], exact_chunks[1:])
+
+
+def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Decoded:
     """Decode a snapshot of version 3 or later. `head` begins with `MARK` and one byte for the version."""
     version = head[1]
     if version not in (EXACT, RECORDED, TRACKED):
@@ -106,7 +123,7 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Values:
     return read_values(state, chunks, Programs(), renames=None)
 
 
-def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Values:
+def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Decoded:
     """Decode the frames of a snapshot or an announcement. Return this class's values, and the foreign attributes.
 
     Args:
@@ -121,7 +138,7 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
     name = ""
     described = ""
 
-    def renamed(shape: Shape) -> Any:
+    def successor_of(shape: Shape) -> Any:
         """Return the class that replaces the class of `shape`, if there is one.
 
         The reader calls this in the middle of the loop below, so `name` and `described` belong to the
@@ -135,12 +152,12 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
         else:
             # No recorded program has the class, so only the data tells which classes its writer had.
             names_in_annotation = re.findall(r"\w+", described)
-            names_read = [earlier.name or "" for earlier in reader.shapes]
+            names_read = [shape_read.name or "" for shape_read in reader.shapes]
             new_name = state.program.successor_of_shape(shape, name, {*names_in_annotation, *names_read})
         return state.names.find(new_name or "")
 
     names = state.names_of_version_3 if is_version_3 else state.tracker.names
-    reader = Reader(names, renamed=renamed, is_old=is_version_3)
+    reader = Reader(names, renamed=successor_of, is_old=is_version_3)
     items = reader.read(chunks)
     values = {}
     foreign = {}
@@ -149,37 +166,41 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
         value = next(items)
         if name == PROGRAMS:
             values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
-        elif name.startswith("-") or _is_own(state, name, described, programs, reader):
-            if renames is not None:  # version 3
-                if new_renames := _new_renames(reader, renames, renamed):
-                    return read_values(state, chunks, programs, renames | new_renames)
-                value = _without_lost_classes(state, name, value, reader)
+        elif not _belongs_to_class(state, name, described, programs, reader):
+            if name not in state.machine.raft_local:
+                foreign[name] = described, value
+        elif renames is None:  # version 4 or later
             values[name] = _adapted(state, name, described, value, reader.foreign)
-        elif name not in state.machine.raft_local:
-            foreign[name] = described, value
-        reader.foreign.clear()
-    return values, foreign
+        elif new_renames := _new_renames(reader, renames, successor_of):  # version 3 must be read again
+            return read_values(state, chunks, programs, renames | new_renames)
+        else:  # version 3
+            value = _without_lost_classes(state, name, value, reader)
+            values[name] = _adapted(state, name, described, value, reader.foreign)
+        reader.foreign.clear()  # so that it lists only the unbuilt objects of the next attribute
+    return _Decoded(values, foreign)
 
 
-def _new_renames(reader: Reader, renames: dict[str, Any], renamed: Callable[[Shape], Any]) -> dict[str, Any]:
+def _new_renames(reader: Reader, renames: dict[str, Any], successor_of: Callable[[Shape], Any]) -> dict[str, Any]:
     """Return the successors that are now known for the classes which `reader` could not find."""
     shapes = {unbuilt.shape for unbuilt, _ in reader.foreign if isinstance(unbuilt.shape, Shape)}
     successors = {}
     for shape in shapes:
-        if shape.name not in renames and (cls := renamed(shape)):
+        if shape.name not in renames and (cls := successor_of(shape)):
             successors[str(shape.name)] = cls
     return successors
 
 
-def _is_own(state: State, name: str, described: str, programs: Programs, reader: Reader) -> bool:
+def _belongs_to_class(state: State, name: str, described: str, programs: Programs, reader: Reader) -> bool:
     """Return whether the attribute that was just read belongs to this version of the class."""
+    if name.startswith("-"):
+        return True  # every version has the parts of the state that are no attributes
     tracker = state.tracker
     if name in tracker.first:
         return name in tracker.used or not described
     # A new object lacks this attribute, but a helper function of a command may have created it. In
     # that case it has no annotation, no program names it, and this version knows all its classes.
-    is_named = any(name in program.all_attributes for program in programs.by_id.values())
-    if described or is_named or reader.foreign:
+    is_in_a_program = any(name in program.all_attributes for program in programs.by_id.values())
+    if described or is_in_a_program or reader.foreign:
         return False
     return tracker.may_be_state(name)
 
@@ -187,60 +208,88 @@ def _is_own(state: State, name: str, described: str, programs: Programs, reader:
 def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -> Any:
     """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
     data, which is converted to the classes that the annotation names.
+
+    In any other case the value is returned unchanged, and `_adapted` deals with what it lacks.
     """
-    lost = [problem for unbuilt, problem in reader.foreign if getattr(unbuilt.shape, "cls", None) is None]
-    classes = classes_in(state.types.get(name))
-    has_class_to_convert_to = name not in state.types or any(cls not in KINDS and kind_of(cls) for cls in classes)
-    has_other_problems = len(lost) < len(reader.foreign)
-    lacks_only_functions = all(_is_function(unbuilt) for unbuilt, _ in reader.foreign)  # also if nothing is lacking
-    if not has_class_to_convert_to or has_other_problems or lacks_only_functions:
-        return value  # `_adapted` deals with these cases
-    warn_once(state.machine.__class__, f"{lost[0]}; {name} keeps only the data that fits its annotation")
+    if not _has_class_to_convert_to(state, name):
+        return value
+    if all(_is_function(unbuilt) for unbuilt, _ in reader.foreign):
+        return value  # nothing is missing, or only functions
+    if any(getattr(unbuilt.shape, "cls", None) is not None for unbuilt, _ in reader.foreign):
+        return value  # an object could not be built although its class exists
+    _, first_problem = reader.foreign[0]
+    warn_once(state.machine.__class__, f"{first_problem}; {name} keeps only the data that fits its annotation")
     reader.foreign.clear()
     names = state.names_of_version_3
     value = next(Reader(names, is_lenient=True, is_old=True).read(encoded(value, names)))
     return _adapted(state, name, _PLAIN, value, [])
 
 
-def _adapted(state: State, name: str, described: str, value: Any, unknown: list[tuple[Foreign, str]]) -> Any:
+def _has_class_to_convert_to(state: State, name: str) -> bool:
+    """Return whether the annotation of an attribute names a storable class outside `KINDS`, or there is no annotation."""
+    if name not in state.types:
+        return True
+    return any(cls not in KINDS and kind_of(cls) for cls in classes_in(state.types[name]))
+
+
+def _adapted(state: State, name: str, described: str, value: Any, missing: list[tuple[Foreign, str]]) -> Any:
     """Return the value of an attribute that another version of the class may have written.
 
     Args:
-        unknown: The objects and functions in the value that could not be built, each with the reason.
+        missing: The objects and functions in the value that could not be built, each with the reason.
+
+    Raises:
+        ValueError: An object is missing. A missing function alone is no error.
     """
-    for unbuilt, problem in unknown:
+    for unbuilt, problem in missing:
         if not _is_function(unbuilt):
             raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
-    # Only functions can be missing now. A `defaultdict` gets the factory of the attribute's first value.
-    if len(unknown) == 1 and isinstance(value, defaultdict) and value.default_factory is unknown[0][0]:
+    lacks_functions = bool(missing)
+    if _lacks_only_its_factory(value, missing):
         value.default_factory = getattr(state.tracker.first_value(name), "default_factory", None)
-        unknown = []
+        lacks_functions = False
+
     if name not in state.types:
         return value
-    if not unknown and described in ("", attributes.describe(state.types[name])):  # the annotation is unchanged
+    if lacks_functions:
+        return _converted_through_plain_data(state, name, value)
+    if described in ("", attributes.describe(state.types[name])):  # the annotation is unchanged
         return value
-    if not unknown and described != _PLAIN:
+    if described != _PLAIN:
         with contextlib.suppress(*NOT_VERSION_2):
             return conformed(value, state.types[name], Role.STORED)
-    # As a last resort, reduce the value to plain data, and convert that to the annotation.
+    return _converted_through_plain_data(state, name, value)
+
+
+def _lacks_only_its_factory(value: Any, missing: list[tuple[Foreign, str]]) -> bool:
+    """Return whether a value is a `defaultdict` whose factory is the only thing that could not be built."""
+    if len(missing) != 1:
+        return False
+    unbuilt, _ = missing[0]
+    return isinstance(value, defaultdict) and value.default_factory is unbuilt
+
+
+def _converted_through_plain_data(state: State, name: str, value: Any) -> Any:
+    """Reduce a value to plain data if that is possible, and convert it to the attribute's annotation."""
     with contextlib.suppress(TypeError, OverflowError):
         value = msgspec.msgpack.decode(encode_in_order(value))
     return _converted(state, name, value)
 
 
-def _read_version_2(state: State, plain: dict[str, Any]) -> _Values:
-    # In version 2, an application's attribute called `versions` was merged with the members'
-    # reports.
-    mixed = plain.pop("versions", {})
-    versions = {key: item for key, item in mixed.items() if type(key) is int and type(item) is int}
-    plain["versions"] = {key: item for key, item in mixed.items() if key not in versions}
+def _read_version_2(state: State, plain: dict[str, Any]) -> _Decoded:
+    # Version 2 merges an application's attribute called `versions` with the members' reports. The reports
+    # are the items that map an int to an int.
+    merged = plain.pop("versions", {})
+    reports = {key: item for key, item in merged.items() if type(key) is int and type(item) is int}
+    plain["versions"] = {key: item for key, item in merged.items() if key not in reports}
+
     values = {name: _converted(state, name, value) for name, value in plain.items() if name in state.types}
     not_foreign = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
     foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in not_foreign}
-    values[VERSIONS] = versions
+    values[VERSIONS] = reports
     if SESSIONS in plain:
         values[SESSIONS] = plain[SESSIONS]
-    return values, foreign
+    return _Decoded(values, foreign)
 
 
 def _converted(state: State, name: str, plain: Any) -> Any:

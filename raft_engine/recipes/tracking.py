@@ -12,6 +12,9 @@ So a cache that only queries fill stays out of snapshots, and so does a scalar t
 
 If commands use an attribute that cannot be stored, a snapshot fails unless leaving the attribute out
 loses no data.
+
+An attribute that some member's class lacks is *set aside* for a command: the command sees its first
+value, and its changes to the attribute are undone (see `Tracker.command`).
 """
 
 from __future__ import annotations
@@ -78,7 +81,7 @@ class Tracker:
         """The attributes that are set aside for the current command (see `command`)."""
         self._kept: dict[str, Any] = {}
         """The real values of the attributes that are set aside for the current command."""
-        self._exposed: dict[str, list[bytes] | Exception] = {}
+        self._encodings_at_read: dict[str, list[bytes] | Exception] = {}
         """The unused attributes that the current command has read, directly or through `vars(self)`,
         each with its encoded value at that moment. A comparison afterwards shows whether it changed.
         """
@@ -97,22 +100,27 @@ class Tracker:
         """The attributes that the annotations or the bytecode show to be state. Only a problem with one
         of these keeps the node from starting, because 0.4.0 started despite problems with the others.
         """
-        self._unfilled = {*self._mutable, *machine.raft_local}
+        self._not_yet_filled = {*self._mutable, *machine.raft_local}
         """The candidates for `_filled`, whose sizes are compared before and after each command."""
-        self._not_of_commands = self._vars.keys() - undeclared
+        self._assigned_elsewhere = self._vars.keys() - undeclared
         """The attributes that the engine or the process assigns, perhaps while a command runs."""
 
         for name in (*declared, *sorted(undeclared & self.used), *sorted(undeclared - self.used)):
             self._record_first(name)
-        if watched := self._mutable - self.used:
-            _watch_reads(machine.__class__).update(watched)
+
+        # A command may change an unused mutable value in place, which only a read of it gives away.
+        if mutable_and_unused := self._mutable - self.used:
+            watched_names = _watch_reads(machine.__class__)
+            watched_names.update(mutable_and_unused)
 
     def may_be_state(self, name: str) -> bool:
         """Return whether this name is undeclared, and commands may keep data under it."""
         machine = self._machine
         if name in self._declared or name.startswith("__") or not attributes.may_be_state(type(machine), name):
             return False
-        return name != "_abc_impl" and self._value(name) is not machine.raft_versions
+        if name == "_abc_impl":  # Python's own record in an abstract base class
+            return False
+        return self._value(name) is not machine.raft_versions  # an alias such as `versions` belongs to the engine
 
     def _record_first(self, name: str) -> None:
         """Record the first value of an attribute in `first`, or in `unstorable` if it cannot be encoded."""
@@ -120,13 +128,14 @@ class Tracker:
         if issubclass(type(value), defaultdict) and isinstance(value.default_factory, FunctionType):
             self.names.add_function(name, value.default_factory)
             self.factories[name] = value.default_factory
-        first = self._encoded(name)
-        if isinstance(first, list):
-            self.first[name] = first
-        elif name in self._declared:
-            raise TypeError(f"{type(self._machine).__name__}.{name}: {first}; {attributes.LOCAL_HINT}")
-        else:
-            self._record_unstorable(name, value, first)
+        encoding = self._encoded(name)
+        if isinstance(encoding, list):
+            self.first[name] = encoding
+            return
+        error = encoding
+        if name in self._declared:
+            raise TypeError(f"{type(self._machine).__name__}.{name}: {error}; {attributes.LOCAL_HINT}")
+        self._record_unstorable(name, value, error)
 
     def _record_unstorable(self, name: str, value: Any, error: Exception) -> None:
         """Record an undeclared attribute whose first value cannot be stored, with a copy for later comparisons.
@@ -155,12 +164,12 @@ class Tracker:
         value = self._value(name)
         try:
             return [] if value is ABSENT else encoded(value, self.names)
-        except Exception as error:
-            # Another thread that changes the value causes a `RuntimeError`. An object that only the
-            # process uses, such as a proxy, may raise anything.
-            if name in self._named and not isinstance(error, CannotKeep | RuntimeError):
-                raise
+        except (CannotKeep, RuntimeError) as error:  # another thread that changes the value causes a `RuntimeError`
             return error
+        except Exception as error:
+            if name in self._named:
+                raise
+            return error  # an object that only the process uses, such as a proxy, may raise anything
 
     def _encoded_for_snapshot(self, name: str) -> list[bytes] | Exception:
         """Return the same as `_encoded`, except that an attribute in `unstorable` keeps its error, whatever it holds."""
@@ -186,6 +195,7 @@ class Tracker:
         return self._encoded(name) != self.first.get(name, [])
 
     def assign(self, values: dict[str, Any]) -> None:
+        """Give attributes these values, and count them as used. `ABSENT` removes an attribute."""
         self.used.update(values)
         for name, value in values.items():
             if value is ABSENT:
@@ -203,18 +213,29 @@ class Tracker:
         Raises:
             CannotKeep: One of them holds data and cannot be stored.
         """
-        changed = {}
+        values = {}
         self._left_out = set()
         for name in sorted(self.used.difference(self._declared)):
-            now = self._encoded_for_snapshot(name)
-            if isinstance(now, Exception):
-                if self._holds_data(name):
-                    raise self._cannot_keep(name, now)
-                self._left_out.add(name)
-                self._warn(name, f"cannot be stored in snapshots: {now}")
-            elif now and (now != self.first.get(name) or name in settled):  # `now` is empty for an absent attribute
-                changed[name] = self._value(name)
-        return changed
+            encoding = self._encoded_for_snapshot(name)
+            if isinstance(encoding, Exception):
+                self._leave_out(name, encoding)
+                continue
+            if not encoding:  # the attribute is absent
+                continue
+            if encoding != self.first.get(name) or name in settled:
+                values[name] = self._value(name)
+        return values
+
+    def _leave_out(self, name: str, error: Exception) -> None:
+        """Note that the snapshot lacks a used attribute, because encoding it raised `error`.
+
+        Raises:
+            CannotKeep: The attribute holds data, which would be lost.
+        """
+        if self._holds_data(name):
+            raise self._cannot_keep(name, error)
+        self._left_out.add(name)
+        self._warn(name, f"cannot be stored in snapshots: {error}")
 
     def _holds_data(self, name: str) -> bool:
         """Return whether a used attribute that cannot be stored may hold data that a new object lacks."""
@@ -222,11 +243,12 @@ class Tracker:
         if is_stateless(value):
             return False
         if self._lacks_first_value(name):
-            return self._has_run
+            return self._has_run  # no comparison is possible, so any command may have changed the value
         if name in self._filled:
             return True
         first = self.first_value(name)
-        if name in self._assigned and value is not first and (callable(value) or callable(first)):
+        is_replaced = name in self._assigned and value is not first
+        if is_replaced and (callable(value) or callable(first)):
             return True  # a command has chosen the function, so it is no callback of the process
         return differs_in_data(first, value)
 
@@ -255,22 +277,26 @@ class Tracker:
         return [name for name in sorted(self.used) if self._lacks_first_value(name) and self._holds_data(name)]
 
     def _warn(self, name: str, problem: str) -> None:
-        if (text := f"{type(self._machine).__name__}.{name} {problem}") not in self._warned:
+        text = f"{type(self._machine).__name__}.{name} {problem}"
+        if text not in self._warned:
             self._warned.add(text)
             logger.warning("%s; %s", text, attributes.LOCAL_HINT)
 
     def completed(self, values: dict[str, Any]) -> dict[str, Any]:
         """Return the `values` of a snapshot, together with first values that reset the used attributes that it lacks."""
-        missing = [name for name in self.used - values.keys() if not self._lacks_first_value(name)]
-        return values | {
-            name: self.first_value(name) for name in missing if name in self._declared or self._has_changed(name)
-        }
+        first_values = {}
+        for name in self.used - values.keys():
+            if self._lacks_first_value(name):
+                continue  # there is no value to reset it to
+            if name in self._declared or self._has_changed(name):
+                first_values[name] = self.first_value(name)
+        return values | first_values
 
     def _has_changed(self, name: str) -> bool:
         """Return whether an attribute differs from its first value, or may do so if it cannot be encoded."""
-        now = self._encoded_for_snapshot(name)
-        if isinstance(now, list):
-            return now != self.first.get(name)
+        encoding = self._encoded_for_snapshot(name)
+        if isinstance(encoding, list):
+            return encoding != self.first.get(name)
         return self._holds_data(name)
 
     # -- commands ----------------------------------------------------------------------------------
@@ -291,8 +317,8 @@ class Tracker:
         self._aside = aside
         for name in self.used.intersection(aside):
             self._use(name)
-        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._not_of_commands}
-        sizes_before = {name: self._size(name) for name in self._unfilled}
+        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._assigned_elsewhere}
+        sizes_before = {name: self._size(name) for name in self._not_yet_filled}
         try:
             yield
         finally:
@@ -300,15 +326,19 @@ class Tracker:
             for name, size in sizes_before.items():
                 if self._size(name) > size:
                     self._filled.add(name)
-                    self._unfilled.remove(name)
+                    self._not_yet_filled.remove(name)
 
             # Find the assignments through `vars(self)`, which `__setattr__` has not seen.
-            unused = self._vars.keys() - self._not_of_commands - self.used
+            unused = self._vars.keys() - self._assigned_elsewhere - self.used
             changed = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
-            changed -= self._not_of_commands  # again, as another thread may just have assigned an attribute
+            changed -= self._assigned_elsewhere  # again, as another thread may just have assigned an attribute
 
             # Find the values that the command has read and then changed in place.
-            changed |= {name for name, old in self._exposed.items() if isinstance(old, list) and old != self._encoded(name)}
+            changed |= {
+                name
+                for name, encoding in self._encodings_at_read.items()
+                if isinstance(encoding, list) and encoding != self._encoded(name)
+            }
 
             # The changed attributes become state. Each was unused so far, so its first value counts as its real value.
             for name in filter(self.may_be_state, changed - self.used):
@@ -320,7 +350,7 @@ class Tracker:
             self.assign(self._kept)
             self._aside = ()
             self._kept = {}
-            self._exposed = {}
+            self._encodings_at_read = {}
 
     def _size(self, name: str) -> int:
         value = self._vars.get(name)
@@ -338,7 +368,7 @@ class Tracker:
     def note_assignment(self, name: str) -> None:
         """Note that any thread is about to assign an attribute that is not in `used`."""
         if self._machine.applying_thread != get_ident():
-            self._not_of_commands.add(name)
+            self._assigned_elsewhere.add(name)
         elif self.may_be_state(name):
             self._assigned.add(name)
             self._use(name)
@@ -350,12 +380,16 @@ class Tracker:
         is set aside, or cannot be compared. A read of `__dict__` exposes all such values to the comparison.
         """
         if name == "__dict__":
-            self._exposed |= {other: self._encoded(other) for other in self._mutable - self.used - self._exposed.keys()}
-        elif name in self._mutable and name not in self.used:
-            now = self._exposed[name] = self._exposed.get(name) or self._encoded(name)
-            can_be_compared = isinstance(now, list) and sum(map(len, now)) <= COMPARED_BYTES_MAX
-            if name in self._aside or not can_be_compared:
-                self._use(name)
+            not_yet_read = self._mutable - self.used - self._encodings_at_read.keys()
+            self._encodings_at_read |= {other: self._encoded(other) for other in not_yet_read}
+            return
+        if name not in self._mutable or name in self.used:
+            return
+        encoding = self._encodings_at_read.get(name) or self._encoded(name)  # the command's first read counts
+        self._encodings_at_read[name] = encoding
+        can_be_compared = isinstance(encoding, list) and sum(map(len, encoding)) <= COMPARED_BYTES_MAX
+        if name in self._aside or not can_be_compared:
+            self._use(name)
 
 
 @functools.cache
@@ -365,16 +399,18 @@ def _watch_reads(cls: Any) -> set[str]:
     The hook is installed once for each class. It slows down every read of an attribute, so only a class
     with undeclared mutable values gets it.
     """
-    names = {"__dict__"}
-    get = cls.__getattribute__
+    watched_names = {"__dict__"}
+    get_unwatched = cls.__getattribute__
 
     def watching(machine: Any, name: str) -> Any:
-        if name in names and (tracker := get(machine, "_raft_tracker")) and machine.applying_thread == get_ident():
-            tracker.note_read(name)
-        return get(machine, name)
+        if name in watched_names:
+            tracker = get_unwatched(machine, "_raft_tracker")
+            if tracker and machine.applying_thread == get_ident():  # a command reads the attribute
+                tracker.note_read(name)
+        return get_unwatched(machine, name)
 
     cls.__getattribute__ = watching
-    return names
+    return watched_names
 
 
 def encoded(value: object, names: Names) -> list[bytes]:

@@ -2,6 +2,8 @@
 
 The result is part of a class's id, so it must not depend on the version of Python.
 tests/recipes/test_uses.py has the statements that the compilers treat differently.
+
+In this file, `steps` are the instructions of one method, and `at` and `jump` are positions in that list.
 """
 
 from __future__ import annotations
@@ -24,6 +26,8 @@ _LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
 _STORES: Final = ("STORE_ATTR", "DELETE_ATTR")
 _TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT")
 _PADDING: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN")
+_SEARCHING_METHODS: Final = ("get", "keys", "count", "index")
+_FILLING_METHODS: Final = ("append", "appendleft", "add", "extend", "update", "insert", "discard", "clear")
 
 
 class Uses(NamedTuple):
@@ -59,38 +63,60 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
         deep: Also search the functions that get `self` as an argument. A class's id leaves them
             out, as in 0.4.0.
     """
+    unsearched = _application_members(cls)
+    commands = [name for name, definitions in unsearched.items() if any(isinstance(one, Command) for one in definitions)]
+    todo = [name for name in commands if only is None or name == only]
+    uses = Uses(own=set(), own_read=set(), opened=set(), consulted=set())
+    while todo:
+        for member in unsearched.pop(todo.pop(), ()):
+            functions = _receivers(member) if deep else [(member, "self")]
+            for function, self_name in functions:
+                steps = [*_instructions(function)]
+                _note_uses(steps, self_name, uses)
+                todo += _accessed_names(steps)  # any of these may be a method, so each is searched in turn
+    return uses
+
+
+def _application_members(cls: type) -> dict[str, list[Any]]:
+    """Return all definitions of each name in a class and its bases, except for those in raft_engine's classes."""
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
         if not base.__module__.startswith("raft_engine."):
             for name, member in vars(base).items():
                 members.setdefault(name, []).append(member)
-    commands = [name for name, definitions in members.items() if any(isinstance(one, Command) for one in definitions)]
-    todo = [name for name in commands if only in (None, name)]
-    uses = Uses(set(), set(), set(), set())
-    # Any attribute that a searched function names may be a method, so it is searched in turn.
-    while todo:
-        name = todo.pop()
-        for member in members.pop(name, ()):  # `pop` makes sure that each name is searched once
-            functions = _receivers(member) if deep else [(member, "self")]
-            for function, self_name in functions:
-                todo += _note_uses([*_instructions(function)], self_name, uses)
-    return uses
+    return members
+
+
+def _accessed_names(steps: list[dis.Instruction]) -> list[str]:
+    """Return the name of every attribute that the instructions access, on any object."""
+    return [step.argval for step in steps if step.opname in (*_STORES, *_LOADS, "LOAD_SUPER_ATTR")]
 
 
 def _receivers(member: Any) -> list[tuple[Any, str]]:
     """Return a method and the global functions to which it passes `self`, at any depth, each with
     its name for that object. Calls are found only in functions that have source text.
     """
-    receivers = [(member.method if isinstance(member, Method) else member, "self")]
+    method = member.method if isinstance(member, Method) else member
+    receivers = [(method, "self")]
     for function, self_name in receivers:  # the list grows during the loop
         with contextlib.suppress(Exception):  # the file may be missing, or a deploy may have replaced it
-            source = textwrap.dedent(inspect.getsource(function)) if isinstance(function, FunctionType) else ""
-            for call in (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call)):
-                callee = _called_function(call, inspect.getmodule(function))
-                if callee is not None:
-                    names = _parameters_given(self_name, call, callee)
-                    receivers += [(callee, name) for name in names if (callee, name) not in receivers]
+            for receiver in _direct_receivers(function, self_name):
+                if receiver not in receivers:
+                    receivers.append(receiver)
     return receivers
+
+
+def _direct_receivers(function: Any, variable: str) -> Iterator[tuple[FunctionType, str]]:
+    """Yield each global function to which `function` passes this variable, with the parameter that gets it."""
+    if not isinstance(function, FunctionType):
+        return
+    tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
+    calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+    for call in calls:
+        callee = _called_function(call, inspect.getmodule(function))
+        if callee is not None:
+            for parameter in _parameters_given(variable, call, callee):
+                yield callee, parameter
 
 
 def _called_function(call: ast.Call, module: object) -> FunctionType | None:
@@ -105,38 +131,32 @@ def _parameters_given(variable: str, call: ast.Call, callee: FunctionType) -> li
     """Return the parameters of `callee` to which a call passes this variable."""
     parameters = inspect.signature(callee).parameters
     by_position = zip(parameters, call.args, strict=False)
-    by_name = ((word.arg, word.value) for word in call.keywords)
+    by_name = ((keyword.arg, keyword.value) for keyword in call.keywords)
     return [str(name) for name, value in (*by_position, *by_name) if name in parameters and ast.unparse(value) == variable]
 
 
-def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> Iterator[str]:
-    """Add one function's uses of the attributes of `self` to `uses`. The function calls that object `self_name`.
-
-    Yields:
-        The name of every attribute that the function accesses, on any object.
-    """
+def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> None:
+    """Add one function's uses of the attributes of `self` to `uses`. The function calls that object `self_name`."""
     # These sets have pairs of an attribute's name and a line number. A line that reads an attribute only
     # to write it again, such as `self.count = self.count + 1`, does not consult the attribute.
     read: set[tuple[str, object]] = set()
     written: set[tuple[str, object]] = set()
     for at, step in enumerate(steps):
-        line = step.positions and step.positions.lineno
-        place = (step.argval, line)
-        if step.opname in _STORES and _loads(steps[at - 1], self_name):
-            uses.own.add(step.argval)
-            written.add(place)
+        name = step.argval
+        line = step.positions.lineno if step.positions else None
+        if step.opname in _STORES and _loads(steps[at - 1], self_name):  # `self.name = …` or `del self.name`
+            uses.own.add(name)
+            written.add((name, line))
         elif _begins_augmented_assignment(steps, at, self_name):
-            uses.own.add(step.argval)
-        elif step.opname in _LOADS and _loads(steps[at - 1], self_name):
-            uses.own_read.add(step.argval)
+            uses.own.add(name)
+        elif step.opname in _LOADS and _loads(steps[at - 1], self_name):  # `self.name` in an expression
+            uses.own_read.add(name)
             if not _only_reads(steps, at + 1):
-                uses.opened.add(step.argval)
+                uses.opened.add(name)
             if _only_fills(steps, at + 1):
-                written.add(place)
+                written.add((name, line))
             else:
-                read.add(place)
-        if step.opname in (*_STORES, *_LOADS, "LOAD_SUPER_ATTR"):
-            yield step.argval
+                read.add((name, line))
     uses.consulted.update(name for name, _ in read - written)
 
 
@@ -155,14 +175,15 @@ def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
         return _only_reads(steps, _target(steps, at))
     if (jump := _short_circuit(steps, at)) is not None:
         return _is_dropped_after(steps, jump)
-    is_lookup = step.opname in _LOADS and step.argval in ("get", "keys", "count", "index")
+    is_lookup = step.opname in _LOADS and step.argval in _SEARCHING_METHODS
     return is_lookup or step.opname.startswith(("CONTAINS_OP", "COMPARE_OP", *_TESTS))
 
 
 def _short_circuit(steps: list[dis.Instruction], at: int) -> int | None:
     """Return the position of the jump, if an `and` or `or` that keeps its left value begins at `at`."""
-    if steps[at].opname.endswith("_OR_POP"):  # Python 3.11
+    if steps[at].opname.endswith("_OR_POP"):  # Python 3.11 has one instruction for this
         return at
+    # Later versions copy the value, may convert the copy to a bool, and then jump on the copy.
     if (steps[at].opname, steps[at].arg) != ("COPY", 1):
         return None
     jump = at + 2 if steps[at + 1].opname == "TO_BOOL" else at + 1
@@ -175,12 +196,12 @@ def _is_dropped_after(steps: list[dis.Instruction], jump: int) -> bool:
     An example is `a` in `a and b or c`, which is only tested. `jump` is the position of the operator's jump.
     """
     target = _target(steps, jump)
-    following = _short_circuit(steps, target)
-    if following is None:
+    next_jump = _short_circuit(steps, target)
+    if next_jump is None:
         return steps[target].opname.startswith(("POP_TOP", *_TESTS))
-    is_same_operator = ("TRUE" in steps[jump].opname) == ("TRUE" in steps[following].opname)
+    is_same_operator = ("TRUE" in steps[jump].opname) == ("TRUE" in steps[next_jump].opname)
     if is_same_operator:  # the value makes this operator jump too
-        return _is_dropped_after(steps, following)
+        return _is_dropped_after(steps, next_jump)
     return True  # the other operator drops the value, and evaluates its right side
 
 
@@ -192,25 +213,43 @@ def _target(steps: list[dis.Instruction], jump: int) -> int:
 def _only_fills(steps: list[dis.Instruction], at: int) -> bool:
     """Return whether the value that was just loaded is only added to, as by `.append(x)` or `[key] = x`."""
     if steps[at].opname in _LOADS:
-        return steps[at].argval in ("append", "appendleft", "add", "extend", "update", "insert", "discard", "clear")
-    above = 0  # the number of values above that value on the stack
+        return steps[at].argval in _FILLING_METHODS
+    return _assigns_item(steps, at)
+
+
+def _assigns_item(steps: list[dis.Instruction], at: int) -> bool:
+    """Return whether the instructions from `at` on assign an item of the collection that was just loaded.
+
+    Both `[key] = x` and `[key] += x` first compute the key, which then lies directly above the collection
+    on the stack. The former then stores the item, and the latter copies the collection for a later store.
+    """
+    values_above = 0
     for step in itertools.islice(steps, at, None):
-        if above == 1 and (step.opname == "STORE_SUBSCR" or (step.opname, step.arg) == ("COPY", 2)):  # = or +=
+        begins_assignment = step.opname == "STORE_SUBSCR" or (step.opname, step.arg) == ("COPY", 2)
+        if values_above == 1 and begins_assignment:
             return True
-        above += dis.stack_effect(step.opcode, step.arg)
-        if above <= 0 or step.opname == "SWAP":
-            break
+        values_above += dis.stack_effect(step.opcode, step.arg)
+        if values_above <= 0 or step.opname == "SWAP":
+            return False  # the collection has been used otherwise, or may have moved
     return False
 
 
 def _loads(step: dis.Instruction, variable: str) -> bool:
-    """Return whether an instruction leaves this variable on top of the stack. One instruction may load two variables."""
-    last = step.argval[-1] if isinstance(step.argval, tuple) and step.argval else step.argval
-    return ("LOAD_FAST" in step.opname or step.opname == "LOAD_DEREF") and last == variable
+    """Return whether an instruction leaves this variable on top of the stack."""
+    loads_variable = "LOAD_FAST" in step.opname or step.opname == "LOAD_DEREF"
+    if not loads_variable:
+        return False
+    names_two_variables = isinstance(step.argval, tuple)  # such as `LOAD_FAST_LOAD_FAST`
+    on_top: str = step.argval[-1] if names_two_variables else step.argval
+    return on_top == variable
 
 
 def _instructions(member: Any, depth: int = 4) -> Iterator[dis.Instruction]:
-    """Yield the instructions of a method or property, with those of its nested functions and of the functions that it wraps."""
+    """Yield the instructions of a method or property, with those of its nested functions and of the functions that it wraps.
+
+    Args:
+        depth: Through how many closures a wrapped function is searched. A closure may contain its own function.
+    """
     if isinstance(member, Method):
         yield from _instructions(member.method)
     elif isinstance(member, property):
