@@ -124,6 +124,7 @@ class CertificateWatch:
         async with self._lock:
             present = self._tls.loaded
             if settings is None and present is None:
+                self._settings_alarm = None  # TLS that could not be switched on is no longer wanted
                 return True
             try:
                 await self._load(settings, management or self._management)

@@ -332,6 +332,17 @@ async def test_a_future_certificate_is_used_when_it_becomes_valid(tmp_path, monk
     assert (watch._tls.loaded.own.chain, watch.alarms) == ((future,), ())
 
 
+async def test_giving_up_the_switch_to_tls_ends_its_alarm(tmp_path):
+    cert, _ = Authority(tmp_path).node(1)
+    config = load(tmp_path, FILES)
+    watch = CertificateWatch(NodeTls(None), NodeId(1), config.advertise.management)
+    cert.unlink()
+    assert not await watch.use(config.tls)
+    assert [alarm.code for alarm in watch.alarms] == ["certificates_not_loaded"]
+    assert await watch.use(None)
+    assert watch.alarms == ()
+
+
 async def test_a_stalled_file_raises_an_alarm_and_blocks_nothing(tmp_path, monkeypatch):
     cert, _ = Authority(tmp_path).node(1)
     watch = watch_of(tmp_path)
