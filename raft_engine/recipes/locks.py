@@ -285,13 +285,13 @@ class Holder:
             The result of `SharedState._lock_turn`. A string means that this waiter goes on waiting. It
             is the holder if that is in this process, and is otherwise empty.
         """
-        turn: Grant | Turn | str
+        if place.is_first and time.monotonic() < deadline:
+            until = min(deadline, place.renewed_at + period_s)
+            reading = soon_after(deadline, self._style, watch.next(until))
+        else:
+            reading = watch.now()
         try:
-            if place.is_first and time.monotonic() < deadline:
-                until = min(deadline, place.renewed_at + period_s)
-                turn = await soon_after(deadline, self._style, watch.next(until))
-            else:
-                turn = await watch.now()
+            turn: Grant | Turn | str = await reading
         except Refused:
             if time.monotonic() >= deadline:
                 raise

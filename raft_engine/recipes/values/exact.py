@@ -608,7 +608,7 @@ class Reader:
             try:
                 value = _object(shape, value, parts, is_old=self._is_old)
             except (ValueError, KeyError) as error:
-                empty_stand_in = {} if self._is_lenient else Foreign(shape, [])
+                empty_stand_in: dict[str, Any] | Foreign = {} if self._is_lenient else Foreign(shape, [])
                 value = self._stand_in(shape, empty_stand_in, parts, str(error))
         if number is not None:
             self._objects[number] = value

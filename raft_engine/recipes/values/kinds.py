@@ -319,7 +319,7 @@ def kind_of(cls: type) -> Kind | None:
     return OBJECT if _holds_only_attributes(cls) else None
 
 
-def _holds_only_attributes(cls: type) -> bool:
+def _holds_only_attributes(cls: Any) -> bool:
     """Return whether an instance can be rebuilt from its attributes alone.
 
     That is not assumed of a class that is written in C or has its own `__new__`. Among the classes of the
