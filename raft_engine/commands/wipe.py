@@ -172,9 +172,11 @@ def _check_boot(boot: int, expected: int | None, path: Path) -> None:
 
 def confirmed(options: argparse.Namespace, cluster: str, what: str) -> bool:
     """Return whether the cluster was named: by node.toml, by `--confirm`, or by the user at the
-    terminal.
+    terminal. A `--confirm` that names another cluster counts as a no, even beside node.toml.
     """
-    return options.config is not None or said_yes(options, cluster, what)
+    if options.config is not None and options.confirm is None:
+        return True
+    return said_yes(options, cluster, what)
 
 
 def said_yes(options: argparse.Namespace, cluster: str, what: str) -> bool:

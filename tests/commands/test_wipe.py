@@ -81,6 +81,8 @@ def test_node_toml_names_directory_and_cluster(tmp_path, capsys):
     config.write_text(
         'cluster = "demo"\nnode_id = 1\ndata_dir = "data"\n[listen]\nmanagement = "127.0.0.1:9101"\nraft = "127.0.0.1:9201"\n'
     )
+    wrong_cluster = ["wipe", "--config", str(config), *UNTIL, "--confirm", "prod"]
+    assert "--confirm must" in untouched(tmp_path / "data", capsys, *wrong_cluster, code=2)
     assert main(["wipe", "--config", str(config), *UNTIL]) == 0
     assert Path(capsys.readouterr().out.strip()).parent == tmp_path / "data"
 
