@@ -61,7 +61,7 @@ from raft_engine.types.ids import NodeId
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
 _READ_ERRORS = ("SQLITE_IOERR_READ", "SQLITE_IOERR_SHORT_READ", "SQLITE_IOERR_CORRUPTFS")
-_PASSING_IN_SQLITE = (*_READ_ERRORS, "SQLITE_FULL", "SQLITE_IOERR_SHMSIZE", "SQLITE_IOERR_WRITE")
+_TRANSIENT_IN_SQLITE = (*_READ_ERRORS, "SQLITE_FULL", "SQLITE_IOERR_SHMSIZE", "SQLITE_IOERR_WRITE")
 """SQLite's errors that may go away by themselves: see `StorageFailed.may_pass`."""
 
 
@@ -373,7 +373,7 @@ class StorageFailed(Fatal):
             self.message = str(self)
         self.hint = hint
         self._error_name = error_name
-        self.may_pass = may_pass or error_name in _PASSING_IN_SQLITE
+        self.may_pass = may_pass or error_name in _TRANSIENT_IN_SQLITE
 
     def __reduce__(self) -> tuple[object, ...]:
         """Keep `error_name`, as the cause is not pickled."""

@@ -20,7 +20,7 @@ import msgspec
 from raft_engine.commands.audit import note_change
 from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.messages import say
-from raft_engine.commands.wipe import add_confirm, add_directory, not_confirmed, said_yes, stopped_directory, whose
+from raft_engine.commands.wipe import add_confirm, add_directory, report_unconfirmed, said_yes, stopped_directory, target_of
 from raft_engine.common.deployment import here
 from raft_engine.errors import WouldLose
 from raft_engine.lifecycle.copy_evidence import Evidence, gather
@@ -53,7 +53,7 @@ def run(options: argparse.Namespace) -> int:
         ConfigError: The settings cannot be used.
         WouldLose: The directory is known to be an older copy, or its node runs elsewhere.
     """
-    path, cluster, node_id = whose(options)
+    path, cluster, node_id = target_of(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
         identity = data_dir.identity
         _refuse_if_outdated(path, identity, identity.fenced)
@@ -65,7 +65,7 @@ def run(options: argparse.Namespace) -> int:
             say(f"nothing was changed: start node {node_id}, and the other voters will confirm this copy")
             return DONE
         if not _confirmed(options, cluster, _question(node_id, evidence)):
-            return not_confirmed(options)
+            return report_unconfirmed(options)
         if identity.copied is Copied.RUNNING:
             _mark_as_copy(data_dir.state_machine_path)
         data_dir.accept_copy()

@@ -28,7 +28,9 @@ MAPPED_FROM_BYTES: Final = 12 * 1024 * 1024
 
 
 def limit_arenas() -> bool:
-    """Limit the number of arenas, and the size of their blocks. Call it before threads are started.
+    """Limit the number of arenas, and fix the thresholds above which memory returns to the system.
+
+    Call it before threads are started.
 
     Returns:
         Whether this C library has arenas. Other libraries need no limit.
@@ -36,6 +38,10 @@ def limit_arenas() -> bool:
     import ctypes
 
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    # Like glibc, keep twice the largest block free, so that such a block needs no system call.
-    settings = {_M_ARENA_MAX: ARENAS_MAX, _M_MMAP_THRESHOLD: MAPPED_FROM_BYTES, _M_TRIM_THRESHOLD: 2 * MAPPED_FROM_BYTES}
+    settings = {
+        _M_ARENA_MAX: ARENAS_MAX,
+        _M_MMAP_THRESHOLD: MAPPED_FROM_BYTES,
+        # Like glibc, keep twice the largest block free, so that such a block needs no system call.
+        _M_TRIM_THRESHOLD: 2 * MAPPED_FROM_BYTES,
+    }
     return mallopt is not None and all(mallopt(name, value) == 1 for name, value in settings.items())

@@ -26,7 +26,7 @@ from raft_engine.commands.messages import say, say_left_out
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
 from raft_engine.commands.serve import add_config
-from raft_engine.commands.wipe import not_confirmed, said_yes
+from raft_engine.commands.wipe import report_unconfirmed, said_yes
 from raft_engine.common.deployment import command_line, here
 from raft_engine.common.recovery_plan import RecoveryPlan
 from raft_engine.common.service_layout import SERVICE
@@ -109,7 +109,7 @@ def run(options: argparse.Namespace) -> int:
             members = members_of(options.join, site.directory, identity, _tls_of(config))
             _check_id_is_free(site, options.join, members)
         if not _may_move_aside(options, site, identity):
-            return not_confirmed(options)
+            return report_unconfirmed(options)
 
         has_left_keys_out = False
         if plan is not None:

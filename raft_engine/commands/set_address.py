@@ -12,7 +12,7 @@ from raft_engine.commands.exit_codes import DONE
 from raft_engine.commands.messages import say
 from raft_engine.commands.options import add_option
 from raft_engine.commands.path_arguments import written_path
-from raft_engine.commands.wipe import stopped_directory, whose
+from raft_engine.commands.wipe import stopped_directory, target_of
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import check_address
 from raft_engine.storage.directory.address_file import read_moved, write_moved
@@ -34,7 +34,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Carry out `raft-engine set-address` and return its exit code."""
     given = dict(_parse(text) for text in options.members)
-    path, cluster, node_id = whose(options)
+    path, cluster, node_id = target_of(options)
     with stopped_directory(path, cluster, node_id):
         write_moved(path, read_moved(path, Files()) | given, Files())
         note_change(path, node_id, "set-address", members=options.members)

@@ -83,7 +83,7 @@ def _log_id(text: str) -> LogId:
 
 def run(options: argparse.Namespace) -> int:
     """Carry out `raft-engine wipe` and return its exit code."""
-    path, cluster, node_id = whose(options)
+    path, cluster, node_id = target_of(options)
     until: LogId | None = options.recover_until
     if until is None:
         raise WouldLose(
@@ -95,7 +95,7 @@ def run(options: argparse.Namespace) -> int:
     if options.dry_run:
         return _rehearse(path, cluster, node_id, until, options)
     if not confirmed(options, cluster, f"moves the log, snapshots and state machine of node {node_id} aside"):
-        return not_confirmed(options)
+        return report_unconfirmed(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
         _check_boot(data_dir.identity.boot_count, options.expect_boot, path)
         data_dir.check_barrier(until)
@@ -105,16 +105,17 @@ def run(options: argparse.Namespace) -> int:
         assert recovery is not None, "a wipe leaves a recovery behind"
     print(path / retired)
     say(f"node {node_id} keeps its vote and recovers until its log holds {entry_text(recovery.until)}")
-    if options.expect_boot is None:  # a run of raftctl passes that option, and gives the permission itself
+    is_called_by_raftctl = options.expect_boot is not None  # a run of raftctl passes that option
+    if not is_called_by_raftctl:  # raftctl gives the permission itself
         say(f"allow it to come back (raftctl trigger allow-next-revert --to {node_id}), then start it")
     return DONE
 
 
 def run_restore(options: argparse.Namespace) -> int:
     """Carry out `raft-engine restore` and return its exit code."""
-    path, cluster, node_id = whose(options)
+    path, cluster, node_id = target_of(options)
     if not confirmed(options, cluster, f"brings back the retired data of node {node_id}"):
-        return not_confirmed(options)
+        return report_unconfirmed(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
         aside = data_dir.restore_retired(Path(options.retired).name)
         note_change(path, node_id, "restore", restored=Path(options.retired).name, retired=aside)
@@ -122,7 +123,7 @@ def run_restore(options: argparse.Namespace) -> int:
     return DONE
 
 
-def whose(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
+def target_of(options: argparse.Namespace) -> tuple[Path, str, NodeId]:
     """Return the directory, and the cluster and node that the directory must belong to. These values
     come from node.toml, or from the directory itself.
 
@@ -189,7 +190,8 @@ def said_yes(options: argparse.Namespace, cluster: str, what: str) -> bool:
     return sys.stdin.readline().strip() == cluster
 
 
-def not_confirmed(options: argparse.Namespace) -> int:
+def report_unconfirmed(options: argparse.Namespace) -> int:
+    """Tell the user that the confirmation is missing or wrong, and return the exit code."""
     if options.confirm is None and sys.stdin.isatty():
         say("not confirmed; nothing was changed")
         return SAID_NO

@@ -24,11 +24,15 @@ def end_while_loading() -> None:
     If SIGINT was ignored when the process started, as in the background of a script, it stays
     ignored.
     """
-    is_first = os.getpid() == 1
-    if is_first:
+    is_pid_one = os.getpid() == 1  # this process has no default actions, so it needs handlers that exit
+    if is_pid_one:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
-    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, (lambda *_: os._exit(128 + signal.SIGINT)) if is_first else signal.SIG_DFL)
+    if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        return
+    if is_pid_one:
+        signal.signal(signal.SIGINT, lambda *_: os._exit(128 + signal.SIGINT))
+    else:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
 def defer_hangup() -> None:

@@ -83,12 +83,18 @@ class SendMessage(msgspec.Struct, frozen=True):
 class ReplicateEntries(msgspec.Struct, frozen=True):
     """Read entries after `prev.index` up to `upto` and send them to `target` as one AppendRequest.
 
-    Entries beyond a byte limit are sent as several requests in order, all of this session, each
-    with its own `prev`; only the first request has `check` (see `AppendRequest`). `may_wait` means
-    that faster nodes make the quorum, so the request may be delayed.
+    A range that exceeds the limit in bytes is sent as several requests, in order. They have the same
+    `session`, and each has its own `prev`.
 
-    An empty range asks the target to acknowledge the entries that were sent to it. That request must
-    not name entries that still wait to be sent.
+    With `upto == prev.index`, the request has no entries, and only asks for an acknowledgement up to
+    `prev`. The runtime must first send any entries that it has delayed. Otherwise the target would
+    reject a `prev` that it has not received yet.
+
+    Attributes:
+        session: The target repeats it in its answer, as it does `check` and `round`.
+        check: The target has acknowledged `prev`, so it has lost data if it lacks that entry. Of
+            several requests, only the first has this flag.
+        may_wait: Faster nodes make the quorum, so the runtime may delay the request.
     """
 
     target: PeerId
@@ -104,8 +110,10 @@ class ReplicateEntries(msgspec.Struct, frozen=True):
 
 class SendSnapshotChunk(msgspec.Struct, frozen=True):
     """Read the next chunk of the newest snapshot and send it to `target`. If `offset` > 0, the
-    chunk comes from the same snapshot as the previous chunks. With `first_byte_only`, the chunk was
-    sent before and its answer is overdue.
+    chunk comes from the same snapshot as the previous chunks.
+
+    If the answer to a chunk is overdue, `first_byte_only` repeats only the first byte of that chunk.
+    This prompts an answer without sending the whole chunk again over a link that may just be slow.
     """
 
     target: PeerId

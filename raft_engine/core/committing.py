@@ -34,15 +34,16 @@ def commit_upto(state: RaftState, index: int, out: Outbox) -> bool:
 
 
 def _answer_committed(state: RaftState, out: Outbox) -> None:
-    waiters = state.commit_waiters
+    waiters = state.commit_waiters  # (index, ticket), in the order of the log
     while waiters and waiters[0][0] <= state.committed:
         index, ticket = waiters.popleft()
         out.respond(ticket, CommitOutcome(state.log.at(index)))
 
 
 def apply_ready(state: RaftState, out: Outbox) -> None:
-    """Issue `Apply` for entries that are committed and durable, as many as the state machine
-    accepts at once.
+    """Issue `Apply` for entries that are committed and durable.
+
+    At most `state_machine_channel_size` entries are submitted and not yet applied.
     """
     upto = min(state.committed, state.flushed)
     upto = min(upto, state.applied.index + state.config.state_machine_channel_size)
@@ -54,6 +55,7 @@ def apply_ready(state: RaftState, out: Outbox) -> None:
 def on_applied(state: RaftState, upto: LogId, results: list[object], out: Outbox) -> None:
     """Advance the applied index to `upto`, apply further entries, and answer the applied writes.
 
+    A leader also takes the applied entries off its count of unapplied bytes.
     `results` has one item for each entry of the batch, which ends at `upto`.
     """
     if upto.index <= state.applied.index:

@@ -12,15 +12,26 @@ The answers are sufficient when all of the following hold in one round of questi
 
 - All current voters have answered. These are the voters of the newest configuration that any answer
   reports as committed, and the voters of every later configuration.
-- If one of those voters follows a leader, or has voted for a candidate in its current term, that
-  leader or candidate has answered too. This matters because a removed leader may still lead.
-- Each answering node has dialed the asking node's configured address and reached the asking process
-  there. So the answering node no longer counts any earlier process of the asking node.
-- If the last run stopped cleanly, the directory counts as moved. In that case, no answering node
-  may itself be on a copy that was taken from a running node.
-- If the last run did not stop cleanly, the copy may have been taken from a running node. In that
-  case, no answering node may itself be on a copy of any kind, and all answering nodes must be in
-  the same term.
+- Each of these answers is reliable (see the table below), and so is the answer of any leader that one of
+  those voters follows, or candidate that it has voted for in its current term.
+- Each voter has dialed the asking node's configured address and reached the asking process there. So
+  the voter no longer counts any earlier process of the asking node.
+- Those leaders and candidates have answered too. This matters because a removed leader may still lead.
+  If it is gone, the node waits until no voter follows it.
+- Unless the directory was moved, all these answers have the same term.
+
+A directory counts as *moved* if its last run stopped cleanly. Any other copy may have been taken from a
+running node. An answering node may itself be on a copy, and may then lack the same votes and entries as
+the asking node. The table shows which answers are reliable:
+
+    the answering node is    the asking node was moved    the asking node is on any other copy
+    on no copy               yes                          yes
+    moved                    yes                          no
+    on any other copy        no                           no
+
+Moved nodes accept each other's answers, because a cluster that was moved as a whole could otherwise
+never start. The model violates safety without this table, or without the rule about terms (its variants
+"originals only" and "same term").
 
 The node does not wait for the voters of earlier configurations, which may be gone for good.
 Whatever was committed under those configurations is held by the voters of the configuration that
@@ -45,8 +56,8 @@ There are three special cases:
 - If some voter can never answer again, an operator decides with
   `raft-engine accept-copy DIRECTORY`.
 
-The original is also refused if the copy was stopped after its claim but before it first
-participated, because the voters cannot tell whether the copy has participated. This refusal costs
+Once the copy has claimed its place, the voters refuse the original directory. That holds even if the copy
+stops before it participates, because the voters cannot tell whether it has participated. This refusal costs
 availability, but loses no data.
 """
 
@@ -59,7 +70,7 @@ import msgspec
 
 from raft_engine.types.bootstrap import Recollection
 from raft_engine.types.hard_state import HardState, Recovery
-from raft_engine.types.ids import NOBODY, Lineage, PeerId, why_not_descended
+from raft_engine.types.ids import NOBODY, Lineage, NodeId, PeerId, why_not_descended
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, StoredMembership
 from raft_engine.types.vote import Vote
@@ -67,7 +78,7 @@ from raft_engine.types.vote import Vote
 RECOVERS = "its data directory was copied"
 """The reason that is stored with the recovery of a copy."""
 Known = tuple[StoredMembership, StoredMembership]
-"""The newest configuration that is known to be committed, and the newest configuration of all."""
+"""Two configurations of one node: the newest that it knows to be committed, and the newest of all."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -81,22 +92,22 @@ class Verdict(msgspec.Struct, frozen=True):
     outdated: str = ""
 
 
-def voters_to_ask(me: PeerId, known: Known, answers: Mapping[PeerId, Recollection]) -> set[PeerId]:
+def voters_to_ask(me: PeerId, own_configs: Known, answers: Mapping[PeerId, Recollection]) -> set[PeerId]:
     """Return the other voters of the newest configuration that this node or an answering node knows
     to be committed, and the voters of all later configurations.
 
     An earlier configuration may name nodes that no longer exist. Entries committed under such a
     configuration are held by the voters of its successor.
     """
-    voters = {voter for membership in _in_force(known, answers) for voter in membership.voters()}
+    voters = {voter for membership in _in_force(own_configs, answers) for voter in membership.voters()}
     return {voter for voter in voters if voter.node_id != me.node_id}
 
 
-def others_to_tell(me: PeerId, known: Known) -> set[PeerId]:
-    """Return the learners of the known configurations. They may become voters, so they must know
+def others_to_tell(me: PeerId, own_configs: Known) -> set[PeerId]:
+    """Return the learners of this node's configurations. They may become voters, so they must know
     which boot of this node participates. Their answers are not needed.
     """
-    learners = {peer for stored in known for peer in stored.membership.members() - stored.membership.voters()}
+    learners = {peer for stored in own_configs for peer in stored.membership.members() - stored.membership.voters()}
     return {peer for peer in learners if peer.node_id != me.node_id}
 
 
@@ -123,7 +134,7 @@ def judge(
     me: PeerId,
     hard_state: HardState,
     last: LogId,
-    known: Known,
+    own_configs: Known,
     lineage: Lineage,
     answers: Mapping[PeerId, Recollection],
     *,
@@ -132,14 +143,14 @@ def judge(
     """Return what to do after one round of questions.
 
     Args:
-        hard_state, last, known: What the copy holds. `last` is the end of its log.
+        hard_state, last, own_configs: What the copy holds. `last` is the end of its log.
         lineage: The boots of this directory.
         was_running: Whether the copy may have been taken from a running node. If not, the node had
             been shut down cleanly.
     """
-    if outdated := _why_outdated(me, known, lineage, answers, was_running=was_running):
+    if outdated := _why_outdated(me, own_configs, lineage, answers, was_running=was_running):
         return Verdict(outdated=outdated)
-    if waits_for := _what_is_missing(me, known, lineage, answers, was_running=was_running):
+    if waits_for := _what_is_missing(me, own_configs, lineage, answers, was_running=was_running):
         return Verdict(waits_for=waits_for)
     return Verdict(hard_state=_take_over(me, hard_state, last, answers))
 
@@ -165,44 +176,62 @@ def _what_is_missing(
 ) -> str:
     """Return what the node must still wait for, or "" if the answers suffice.
 
-    The module's docstring lists the conditions.
+    The module's docstring lists the conditions in the same order.
     """
     asked = voters_to_ask(me, own_configs, answers)
     silent = sorted(peer.node_id for peer in asked - answers.keys())
     if silent:
         return f"an answer from {_nodes(silent)}"
 
-    # The leaders that the voters follow and the candidates that they voted for, which need not be voters.
-    followed_ids = {answers[peer].vote.node_id for peer in asked} - {me.node_id, NOBODY}
-    relevant = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed_ids}
-    on_copies = [peer.node_id for peer in sorted(relevant) if not _is_reliable(relevant[peer], was_running=was_running)]
-    if on_copies:
+    followed_ids = _followed_ids(me, asked, answers)
+    needed_answers = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed_ids}
+    if on_copies := _unreliable_ids(needed_answers, was_running=was_running):
         return f"{_nodes(on_copies)} (also on a copied directory)"
 
-    # A voter that does not know the present boot may still count an earlier process of this node.
-    unaware_voters = [peer.node_id for peer in sorted(asked) if answers[peer].known != lineage[0]]
-    if unaware_voters:
+    if unaware_voters := _unaware_ids(asked, answers, lineage):
         return f"{_nodes(unaware_voters)} to connect to it at its address"
 
-    silent_leaders = sorted(followed_ids - {peer.node_id for peer in relevant})
-    if silent_leaders:
+    answered_ids = {peer.node_id for peer in needed_answers}
+    if silent_leaders := sorted(followed_ids - answered_ids):
         return f"{_nodes(silent_leaders)}, which the others follow, to stop leading"
 
-    terms = {answer.vote.term for answer in relevant.values()}
+    terms = {answer.vote.term for answer in needed_answers.values()}
     if was_running and len(terms) > 1:
         return "the other voters to agree on a term"
     return ""
 
 
+def _followed_ids(me: PeerId, voters: set[PeerId], answers: Mapping[PeerId, Recollection]) -> set[NodeId]:
+    """Return the other nodes that `voters` follow or have voted for. Those nodes need not be voters."""
+    return {answers[voter].vote.node_id for voter in voters} - {me.node_id, NOBODY}
+
+
+def _unreliable_ids(answers: Mapping[PeerId, Recollection], *, was_running: bool) -> list[NodeId]:
+    """Return the nodes whose answers do not count, because they are on copies themselves."""
+    return [peer.node_id for peer in sorted(answers) if not _is_reliable(answers[peer], was_running=was_running)]
+
+
+def _unaware_ids(voters: set[PeerId], answers: Mapping[PeerId, Recollection], lineage: Lineage) -> list[NodeId]:
+    """Return the voters that do not know this node's present boot, and so may still count an earlier process."""
+    unaware = []
+    for voter in sorted(voters):
+        boot_known_to_voter = answers[voter].known
+        if boot_known_to_voter != lineage[0]:
+            unaware.append(voter.node_id)
+    return unaware
+
+
 def _is_reliable(answer: Recollection, *, was_running: bool) -> bool:
     """Return whether `answer` counts, given that its sender may itself be on a copy.
+
+    This is the table in the module's docstring.
 
     Args:
         was_running: Whether the asking node's copy may have been taken from a running node.
     """
     if answer.copied == "":  # the sender is on no copy
         return True
-    if answer.copied == "moved":  # the sender's directory was copied after a clean stop, and has lost nothing
+    if answer.copied == "moved":  # the sender's directory was copied after a clean stop
         return not was_running
     return False
 

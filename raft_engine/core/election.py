@@ -1,18 +1,19 @@
 """Elections: rounds of pre-votes and votes, and the start of a leader's term.
 
 Rules:
-1. Only a voter that is neither blank, excluded nor recovering may campaign, whatever triggers it. A
-   voter of an earlier configuration may campaign while the newest configuration is not known to be
-   committed. The reason is that the removed nodes may be the only nodes that hold the new
-   configuration and can replicate it (dissertation 4.2.2).
+1. Whatever triggers a campaign, the node must be a voter that is neither blank, excluded nor recovering,
+   and its disk must not be stalled. A voter of an earlier configuration may campaign while the newest
+   configuration is not known to be committed. The reason is that the removed nodes may be the only nodes
+   that hold the new configuration and can replicate it (dissertation 4.2.2).
 2. A round started by a timer begins with pre-votes, so that a node that cannot win causes no
    disruption.
 3. The candidate's own vote counts when it is durable, and the candidate cannot win without that
    vote. Otherwise a node that lost its vote in a crash could be elected twice in one term, with two
    different logs.
-4. A grant counts only from the incarnation that the configuration names, and only if this node's
-   log reaches the log that the grant was given for. A node that lost its vote and entries in a
-   crash may campaign again in the same term and receive a late answer to its first round.
+4. Two kinds of grant are ignored. One comes from another incarnation than the configuration names. The
+   other comes from a voter whose log is newer than this node's. A voter grants only to a candidate whose
+   log is at least as new as its own, so such a grant answers a request from before a crash, in which this
+   node lost its vote and entries.
 5. A vote that was refused because of a lease is requested again while the round can be won: leases
    end by themselves.
 6. A node whose connection to the leader ended campaigns without waiting for its random timeout, but
@@ -20,8 +21,9 @@ Rules:
    leader runs on and serves reads by its lease.
 7. A node that a quorum reports as removed campaigns rarely, because no leader will send that node
    the configuration that removed it.
-8. The only voter of a configuration that is not known to be committed wins when its own lease has
-   ended: the leader that this configuration removes may serve reads until then.
+8. A change may remove the leader and leave one voter. Until that change is committed, the old leader may
+   still serve reads by its lease. The remaining voter needs no other vote, so it must not win before its
+   lease of that leader has ended.
 9. A new leader appends an entry of its term at once, and serves no request until that entry is
    committed.
 10. Of two candidates in one term, the one with the later log, or else the lower id, begins the next
@@ -56,9 +58,9 @@ from raft_engine.types.vote import Vote
 
 REMOVED_FACTOR = 100
 """The number of longest election timeouts between two campaigns of a removed node."""
-OWN_VOTE_WRITES = 3
+OWN_VOTE_TIME_FACTOR = 3
 """Storing a vote is expected to take at most this many times as long as the last write of the log."""
-FIRST_ASKS = 4
+RETRIES_IN_FIRST_HEARTBEAT = 4
 """How often a candidate repeats its requests in its first heartbeat interval, if voters refuse
 because of a lease. The leases of a dead leader end within one such interval, and mostly at nearly
 the same moment."""
@@ -105,21 +107,31 @@ def campaign(
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
     candidate.is_requested = requested
     state.candidate = candidate
+    waits_for_own_lease = False
     if pre_vote:
         candidate.granted.add(state.me)
     else:
         if not transfer and lease_holds(state, now):
-            # This node's own vote would break its promise to the leader, so the round waits for the lease to end.
-            candidate.ask_at = state.promised_until
-            candidate.deadline = candidate.ask_at + election_backoff.round_timeout(state)
+            waits_for_own_lease = True
+            _postpone_until_lease_ends(state, candidate)
         state.outgoing_leader = state.known_leader if transfer else None
         state.known_leader = None
         save(state, Vote(term, state.me.node_id, committed=False), out)
         state.when_flushed(OwnVoteFlushed(term))
     out.report("campaign_started", f"{'pre-vote' if pre_vote else 'vote'} for term {term}", state.me.node_id)
-    if candidate.ask_at is None:
+    if not waits_for_own_lease:
         _request_votes(state, candidate, out)
     _count_votes(state, candidate, now, out)
+
+
+def _postpone_until_lease_ends(state: RaftState, candidate: CandidateState) -> None:
+    """Move the first requests of a round to the end of this node's lease of the leader.
+
+    Until then, this node's own vote would break its promise to the leader. The round gets a new deadline,
+    because its time counts from those requests.
+    """
+    candidate.ask_at = state.promised_until
+    candidate.deadline = candidate.ask_at + election_backoff.round_timeout(state)
 
 
 def _round_duration(state: RaftState, *, pre_vote: bool, transfer: bool) -> Millis:
@@ -140,7 +152,7 @@ def _request_votes(state: RaftState, candidate: CandidateState, out: Outbox) -> 
 
 def _remind_voters(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """Keep the voters that have granted their votes waiting for this node's disk (rule 11)."""
-    expected_ms = min(OWN_VOTE_WRITES * state.log_took_ms, float(state.config.stall_timeout_ms))
+    expected_ms = min(OWN_VOTE_TIME_FACTOR * state.log_took_ms, float(state.config.stall_timeout_ms))
     due_at = max(candidate.started_at, candidate.reminded_at) + state.config.heartbeat_interval_ms
     if due_at <= now < candidate.started_at + expected_ms:
         candidate.reminded_at = now
@@ -157,11 +169,15 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     deadline = state.election_deadline if candidate is None else candidate.deadline
     if state.leader is not None or now < deadline:
         return
-    _on_timeout(state, candidate, now, out)
+    _start_over(state, candidate, now, out)
 
 
 def _send_due_requests(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
-    """Send the reminders of a transfer (rule 11), and the requests that have waited for a lease to end (rule 5)."""
+    """Send the reminders of a transfer (rule 11), and the requests that were put off until `candidate.ask_at`.
+
+    Requests are put off while this node's own lease holds (`_postpone_until_lease_ends`), or after voters
+    have refused because of theirs (`_schedule_next_requests`).
+    """
     is_storing_own_vote = state.me not in candidate.granted
     if candidate.leadership_transfer and is_storing_own_vote:
         _remind_voters(state, candidate, now, out)
@@ -172,7 +188,7 @@ def _send_due_requests(state: RaftState, candidate: CandidateState, now: Millis,
         _count_votes(state, candidate, now, out)
 
 
-def _on_timeout(state: RaftState, candidate: CandidateState | None, now: Millis, out: Outbox) -> None:
+def _start_over(state: RaftState, candidate: CandidateState | None, now: Millis, out: Outbox) -> None:
     """Forget the leader, end the round of `candidate` if there is one, and start a new round if this node may."""
     state.known_leader = state.outgoing_leader = None
     state.seen_greater_log = False
@@ -189,8 +205,7 @@ def on_leader_lost(state: RaftState, peer: PeerId, now: Millis) -> None:
     """Campaign after the connection to the leader has ended, as soon as the leader's lease is over
     and it is this node's turn.
 
-    May be called repeatedly. The call has no effect once the leader is heard again: the node then
-    waits for a random timeout as before.
+    May be called repeatedly. Hearing the leader again restores the random timeout.
     """
     if state.leader is not None or state.known_leader != peer.node_id or state.damage is not None:
         return
@@ -212,8 +227,8 @@ def on_elect_requested(state: RaftState, event: ElectRequested, now: Millis, out
     """Start an election for an operator. A leader answers that there is nothing to do."""
     if state.leader is not None:
         effective: dict[str, object] = {"leader": state.me.node_id, "term": state.term}
-        outcome = TriggerOutcome(False, True, f"node {state.me.node_id} leads term {state.term} already", effective)
-        out.respond(event.ticket, outcome)
+        detail = f"node {state.me.node_id} leads term {state.term} already"
+        out.respond(event.ticket, TriggerOutcome(changed=False, observed=True, detail=detail, effective=effective))
         return
     refusal = why_not_campaign(state)
     if refusal is not None:
@@ -304,7 +319,7 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
     if not state.membership.is_voter(sender):
         return  # the sender is another incarnation, or is no longer a voter
     if response.granted and response.last_log_id > state.log.last:
-        return  # the request was sent before a crash that lost entries of this log
+        return  # the request was sent before a crash that lost entries of this log (rule 4)
     if response.granted:
         candidate.granted.add(sender)
     else:
@@ -361,7 +376,7 @@ def _schedule_next_requests(state: RaftState, candidate: CandidateState, now: Mi
     """
     heartbeat = state.config.heartbeat_interval_ms
     if now < candidate.started_at + heartbeat:
-        candidate.ask_at = now + heartbeat / FIRST_ASKS
+        candidate.ask_at = now + heartbeat / RETRIES_IN_FIRST_HEARTBEAT
     elif is_lost(state.membership.configs, candidate.refused.keys()):
         candidate.ask_at = now + heartbeat
 
@@ -396,10 +411,12 @@ def _become_leader(state: RaftState, candidate: CandidateState, now: Millis, out
         first_index=state.log.last.index + 1,
         elected_at=now,
         next_heartbeat=now + state.config.heartbeat_interval_ms,
+        # As a follower, this node asked its leader for read indexes. The reads that have none yet wait for
+        # this node's first round instead. Their requester is None, because they are local.
         waiting_reads=[(number, None) for number, read in state.read_waiters.items() if not read.index],
     )
     state.leader = leader
-    state.read_question = 0  # this node's reads wait in `waiting_reads`, and no longer for another leader's answer
+    state.read_question = 0  # none: an answer of the previous leader is ignored
     _report_victory(state, candidate, out)
     sync_targets(state, leader)
     start_round(state, leader, now, out)
@@ -426,4 +443,5 @@ def _answer_elect_waiter(state: RaftState, out: Outbox) -> None:
     state.elect_waiter = None
     if waiter is not None:
         effective: dict[str, object] = {"leader": state.me.node_id, "term": state.term}
-        out.respond(waiter.ticket, TriggerOutcome(True, True, f"node {state.me.node_id} leads term {state.term}", effective))
+        detail = f"node {state.me.node_id} leads term {state.term}"
+        out.respond(waiter.ticket, TriggerOutcome(changed=True, observed=True, detail=detail, effective=effective))

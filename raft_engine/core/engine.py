@@ -5,13 +5,13 @@
     storage ─────┤            (rule modules)          ├─ state machine: Apply, BuildSnapshot …
     network ─────┘                                  └─ callers: Respond, RespondWrites …
 
-The Engine holds no rule. For each event it calls the affected rules in order; a lower layer never
-calls a higher layer. Actions that need a durable write wait in `RaftState.pending_io`, and are
-executed here when the write is durable.
+The Engine holds no rule. For each event it calls the affected rules in order. Actions that need a
+durable write wait in `RaftState.pending_io`, and are executed here when the write is durable.
 
-Two habits here serve speed alone. Frequent events are recognised by `type(…) is`, because an
-`isinstance` that fails asks the metaclass of the struct, which takes several times as long. And a
-rule is often called only if a cheap test shows that something waits for it.
+Two habits here serve speed alone. Frequent events, and a few others whose class is final, are
+recognised by `type(…) is`, because an `isinstance` that fails asks the metaclass of the struct, which
+takes several times as long. And a rule is often called only if a cheap test shows that something
+waits for it.
 Source: openraft `engine/mod.rs`; etcd `raft.go` (`Step`, `Ready`).
 """
 
@@ -145,7 +145,11 @@ class Engine:
     @property
     def needs_followers(self) -> bool:
         """Whether this node leads, and cannot commit anything without an answer from another node."""
-        return self.state.leader is not None and len(self.state.leader.voter_sets[-1]) > 1
+        leader = self.state.leader
+        if leader is None:
+            return False
+        newest_voters = leader.voter_sets[-1]  # the old set of a joint configuration is ignored
+        return len(newest_voters) > 1
 
     @property
     def leader_id(self) -> NodeId | None:
@@ -264,7 +268,8 @@ class Engine:
         # Only a leader serves these two requests. A follower may be behind, so its check of `expect`
         # would prove nothing. It skips the check, and the rule then answers with the leader's id.
         needs_leader = isinstance(event, MembershipChangeRequested | WriteRequested)
-        refusal = None if needs_leader and state.leader is None else state.unexpected(event.expect)
+        skips_check = needs_leader and state.leader is None
+        refusal = None if skips_check else state.unexpected(event.expect)
         if refusal is not None and isinstance(event, WriteRequested):
             replication.refuse_write(event, refusal, out)
         elif refusal is not None:
@@ -304,7 +309,8 @@ class Engine:
             following.on_append_request(state, sender, message, now, out)
             if state.transfer_waiter is not None:
                 leadership_transfer.on_leader_known(state, out)
-            if state.purge_upto != state.purge_submitted:
+            has_pending_purge = state.purge_upto != state.purge_submitted
+            if has_pending_purge:
                 purging.resume(state, out)
         elif type(message) is AppendResponse:
             replication.on_append_response(state, sender, message, now, out)
@@ -320,7 +326,7 @@ class Engine:
             snapshot_sending.on_chunk_response(state, sender, message, now, out)
             self._after_answer(now)
         elif isinstance(message, TransferRequest):
-            leadership_transfer.on_transfer_request(state, sender, message, now, out)
+            leadership_transfer.on_asked_to_campaign(state, sender, message, now, out)
         elif isinstance(message, TransferResponse):
             leadership_transfer.on_transfer_response(state, sender, message, now, out)
         elif isinstance(message, ReadIndexRequest):
@@ -346,7 +352,8 @@ class Engine:
                 leadership_transfer.hand_over(state, now, out)
             if leader.changes or not leader.is_settled:
                 membership_change.on_progress(state, now, out)
-        if state.purge_upto != state.purge_submitted:
+        has_pending_purge = state.purge_upto != state.purge_submitted
+        if has_pending_purge:
             purging.resume(state, out)
 
     # -- actions after a durable write -------------------------------------------------------------

@@ -179,7 +179,7 @@ class WriteRequested(msgspec.Struct, frozen=True):
     None, the entry is blank and has `marker` as its data.
 
     `ticket` is answered when the entry is applied, and `commit_ticket` as soon as the entry is
-    committed. None means that no caller waits for that answer.
+    committed. `commit_ticket` is None if no caller waits for the commit.
     """
 
     ticket: Ticket
@@ -228,7 +228,7 @@ class SnapshotRequested(msgspec.Struct, frozen=True):
 
 class PurgeLogRequested(msgspec.Struct, frozen=True):
     """A request to purge the log up to and including `upto`. If the snapshot ends earlier, the
-    purge stops there, or the request is refused with `strict`.
+    purge stops there, unless `strict` is set, in which case the request is refused.
     """
 
     ticket: Ticket
@@ -362,6 +362,6 @@ LocalEvent = (
     | RuntimeFlagsChanged
     | ShutdownRequested
 )
-"""The events of the node itself: workers, clock and callers."""
+"""Every event but a peer's message: those of the workers, the connections, the clock and the callers."""
 
 Event = MessageReceived | LocalEvent

@@ -52,7 +52,7 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
     prev = request.prev
     # Purged entries are committed, so they agree with the log of every leader.
     if prev.index >= state.log.purged.index and not state.log.has(prev):
-        check_own_entries(state, sender, prev)
+        check_own_entries(state, sender, prev)  # stops this node if it wrote `prev` as leader and has forgotten it
         conflict = _conflict_response(state, request)
         if request.check:
             # The leader says that this node has acknowledged `prev` (rule 5).
@@ -149,7 +149,7 @@ def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest
     state.log.append(new)
     out.push(AppendEntries(state.next_io(), new))
     state.when_flushed(EntriesFlushed(state.log.last.index))
-    adopt(state, new, out)
+    adopt(state, new, out)  # the configurations among the new entries take effect
     return state.log.last
 
 
@@ -168,7 +168,7 @@ def _truncate(state: RaftState, after: int, out: Outbox) -> None:
     state.flushed = min(state.flushed, after)
     _forget_flushes(state, after)
     out.push(TruncateLog(state.next_io(), LogIndex(after)))
-    take_back(state, after, out)
+    take_back(state, after, out)  # the configurations among the dropped entries lose their effect
     answer_truncated_writes(state, after, f"entries after {after} were replaced by a new leader's", out)
 
 
@@ -263,8 +263,8 @@ def _advance_to_snapshot(state: RaftState, meta: SnapshotMeta) -> None:
     state.flushed = max(state.flushed, upto.index)
     state.purge_upto = max(state.purge_upto, upto)
     state.purge_submitted = state.purge_upto
-    state.snapshot_tried = max(state.snapshot_tried, upto.index)
-    state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)
+    state.snapshot_attempt_index = max(state.snapshot_attempt_index, upto.index)
+    state.snapshot_attempt_log_bytes = state.log.sizes.total_at(state.snapshot_attempt_index)
 
 
 def _answer_chunk(

@@ -1,6 +1,6 @@
 """A heartbeat round that an operator requests.
 
-The answer lists the nodes that answered. The round works with automatic heartbeats switched off,
+The caller learns which nodes answered. The round works with automatic heartbeats switched off,
 and does not change their schedule.
 Source: openraft `raft/trigger.rs` (`heartbeat`), `core/heartbeat/`.
 """
@@ -31,32 +31,34 @@ def on_heartbeat_requested(state: RaftState, event: HeartbeatRequested, now: Mil
 
 
 def answer(state: RaftState, out: Outbox) -> None:
-    """Answer the callers whose round every reachable target has answered."""
+    """Respond to the callers whose round every reachable target has answered."""
     leader = state.leader
     if leader is None or not leader.heartbeats:
         return
     waiting = []
     for waiter in leader.heartbeats:
         if all(item.acked_round >= waiter.round or not item.connected for item in leader.progress.values()):
-            out.respond(waiter.ticket, _acked(leader, waiter))
+            out.respond(waiter.ticket, _outcome(leader, waiter))
         else:
             waiting.append(waiter)
     leader.heartbeats = waiting
 
 
 def expire(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Answer the callers whose wait is over, naming the nodes that have answered so far."""
+    """Respond to the callers whose wait is over, naming the nodes that have answered so far."""
     leader = state.leader
     if leader is None:
         return
     for waiter in [waiter for waiter in leader.heartbeats if now >= waiter.deadline]:
         leader.heartbeats.remove(waiter)
-        out.respond(waiter.ticket, _acked(leader, waiter))
+        out.respond(waiter.ticket, _outcome(leader, waiter))
 
 
-def _acked(leader: LeaderState, waiter: PendingHeartbeat) -> TriggerOutcome:
+def _outcome(leader: LeaderState, waiter: PendingHeartbeat) -> TriggerOutcome:
     acked = sorted(item.peer.node_id for item in leader.progress.values() if item.acked_round >= waiter.round)
     silent = sorted(item.peer.node_id for item in leader.progress.values() if item.acked_round < waiter.round)
     detail = f"answered by {node_list(acked)}" + (f", not by {node_list(silent)}" if silent else "")
     is_observed = bool(acked) or not silent  # some target has answered, or there is no target
-    return TriggerOutcome(True, is_observed, detail, {"acked_by": acked, "not_acked_by": silent})
+    return TriggerOutcome(
+        changed=True, observed=is_observed, detail=detail, effective={"acked_by": acked, "not_acked_by": silent}
+    )

@@ -5,7 +5,8 @@ Source: Raft paper figure 3; openraft `raft_state/` (`valid.rs`); etcd `tracker/
 
 from __future__ import annotations
 
-from raft_engine.core.progress import Mode
+from raft_engine.core.leader import LeaderState
+from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.state import RaftState
 from raft_engine.types.ids import PeerId
 
@@ -21,9 +22,9 @@ def check(state: RaftState) -> None:
     assert state.vote.term >= state.flushed_vote.term
     assert state.vote.term >= state.log.last.term
     assert state.memberships
-    assert not state.commit_waiters or state.commit_waiters[0][0] > state.committed, (
-        "a caller got no answer to a committed write"
-    )
+    if state.commit_waiters:
+        oldest_waiting_index = state.commit_waiters[0][0]
+        assert oldest_waiting_index > state.committed, "a caller got no answer to a committed write"
     assert state.handed_over is None or state.leader is None, "a leader holds writes of an earlier transfer"
     if state.leader is not None:
         _check_leader(state)
@@ -48,13 +49,23 @@ def _check_leader(state: RaftState) -> None:
     assert state.me not in leader.progress
     members = state.membership.members() - {state.me}
     assert set(leader.progress) == members
-    targets = {state.me: None} | leader.progress
-    voter_sets = [[targets[PeerId(*voter)] for voter in config.items()] for config in state.membership.configs]
-    assert leader.voter_sets == voter_sets
-    assert not leader.is_settled or leader.needs_no_membership_step(state.membership, state.me)
+    assert leader.voter_sets == _expected_voter_sets(state, leader)
+    if leader.is_settled:  # the engine then does not look for a next step of a membership change
+        assert leader.needs_no_membership_step(state.membership, state.me)
     last = state.log.last.index
     for progress in leader.progress.values():
-        assert progress.matching < progress.next or progress.mode is Mode.REVERTED
+        if progress.mode is Mode.REVERTED:
+            assert progress.matching == 0
+        else:
+            assert progress.matching < progress.next
         assert progress.matching <= progress.promised
         assert progress.matching <= last
-        assert progress.mode is not Mode.REVERTED or progress.matching == 0
+
+
+def _expected_voter_sets(state: RaftState, leader: LeaderState) -> list[list[Progress | None]]:
+    """Return the `Progress` of each voter in each voter set. The leader has none, and appears as None."""
+    voter_sets: list[list[Progress | None]] = []
+    for config in state.membership.configs:
+        voters = [PeerId(node_id, incarnation) for node_id, incarnation in config.items()]
+        voter_sets.append([None if voter == state.me else leader.progress[voter] for voter in voters])
+    return voter_sets

@@ -43,7 +43,10 @@ class PendingHeartbeat:
 
 @dataclass(slots=True)
 class PendingBarrier:
-    """A no-op that enough voters outside `exclude` must hold."""
+    """A no-op whose replication proves that the cluster can lose the data of the nodes in `exclude`.
+
+    With n voters and a quorum of q, it must be held by n - q + 1 voters outside `exclude`.
+    """
 
     ticket: Ticket
     log_id: LogId
@@ -78,7 +81,7 @@ class LeaderState:
     """What a node knows only while it leads.
 
     Invariant: `progress` has exactly the members of the effective configuration other than this node.
-    Invariant: `voter_sets` has the voters of each voter set of that configuration.
+    Invariant: `voter_sets` lists that configuration's voters, as the same objects that are in `progress`.
     """
 
     vote: Vote

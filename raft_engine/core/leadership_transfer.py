@@ -6,9 +6,8 @@ Rules:
 2. While the target catches up and campaigns, writes are held, not refused, and no read is served by
    lease.
 3. The target campaigns only when it holds every entry of the leader.
-4. Reads, and writes held when the target campaigns, wait until the new leader is known, so that
-   their callers are sent to the new leader. Until then, requests at other nodes are sent to the old
-   leader, which holds those requests too.
+4. During the target's campaign, the old leader keeps holding reads and writes, and other nodes still
+   send their callers to it. Once the new leader is known, all these callers are sent there.
 5. The target has one election timeout to catch up. A slow disk or link may need longer for the entries
    in flight, so each answer renews that time, up to `stall_timeout_ms` in all.
 6. Once the target is asked to campaign, it has another election timeout and a round trip. Writes stay
@@ -155,7 +154,10 @@ def _switch_to_fitter_target(
     While it catches up, the target may report that it is drained or damaged. A lower `Fitness` is better.
     """
     best = best_successor(state, leader, now)
-    if best is None or best.fitness >= target.fitness or not is_ready(state, best, now):
+    if best is None:
+        return target
+    is_no_fitter = best.fitness >= target.fitness
+    if is_no_fitter or not is_ready(state, best, now):
         return target
     transfer.to = best.peer
     if state.transfer_waiter is not None:
@@ -187,6 +189,7 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
             detail = f"node {to} did not take over within {waited_ms:.0f} ms; node {state.me.node_id} continues to lead"
             hint = "" if transfer.requested else f"node {to} still lacks entries: check its disk and its link, or write less"
             _give_up(state, RefusalCode.TRANSFER_TIMED_OUT, detail, now, out, hint=hint)
+    # `handed_over` records the requests that this node still holds for the next leader (rule 4).
     if state.handed_over is not None and now >= state.handed_over.deadline:
         forward_held_writes(state, out)
         fail_reads(state, out)
@@ -251,7 +254,7 @@ def expire_waiter(state: RaftState, now: Millis, out: Outbox) -> None:
 # -- the target ------------------------------------------------------------------------------------
 
 
-def on_transfer_request(state: RaftState, sender: PeerId, request: TransferRequest, now: Millis, out: Outbox) -> None:
+def on_asked_to_campaign(state: RaftState, sender: PeerId, request: TransferRequest, now: Millis, out: Outbox) -> None:
     """Campaign at the request of the leader."""
     reason = _why_not_take_over(state, sender, request)
     out.push(SendMessage(sender, TransferResponse(state.vote, not reason, reason)))

@@ -24,10 +24,11 @@ class LogIdList:
     Args:
         runs: For each run, its first index, its term and its leader. They are kept in three
             parallel lists.
-        stretches: Consecutive parts of the log, each as its last index and its size in bytes.
+        stretches: Consecutive parts of the log, each as its last index and its size in bytes. They
+            serve only to measure the log, and need not coincide with the runs.
     """
 
-    __slots__ = ("_first", "_nodes", "_terms", "last", "purged", "sizes")
+    __slots__ = ("_first_indexes", "_nodes", "_terms", "last", "purged", "sizes")
 
     def __init__(
         self,
@@ -39,7 +40,7 @@ class LogIdList:
         self.purged = purged
         self.last = last
         self.sizes = LogSizes(stretches)
-        self._first: list[int] = [first for first, _, _ in runs]
+        self._first_indexes: list[int] = [first for first, _, _ in runs]
         self._terms: list[Term] = [term for _, term, _ in runs]
         self._nodes: list[NodeId] = [node_id for _, _, node_id in runs]
 
@@ -53,14 +54,15 @@ class LogIdList:
             return self.purged
         if index < self.purged.index or index > self.last.index:
             return None
-        run = -1 if index >= self._first[-1] else bisect_right(self._first, index) - 1
+        is_in_last_run = index >= self._first_indexes[-1]
+        run = -1 if is_in_last_run else bisect_right(self._first_indexes, index) - 1
         return LogId(self._terms[run], self._nodes[run], LogIndex(index))
 
     def at(self, index: int) -> LogId:
         """Return the id at `index`, which must exist. For speed, the last run is handled without calling `get`."""
         if index == self.last.index:
             return self.last
-        if self._first and self._first[-1] <= index <= self.last.index:
+        if self._first_indexes and self._first_indexes[-1] <= index <= self.last.index:
             return LogId(self._terms[-1], self._nodes[-1], LogIndex(index))
         log_id = self.get(index)
         assert log_id is not None, f"index {index} is outside the log ({self.purged}, {self.last}]"
@@ -68,7 +70,7 @@ class LogIdList:
 
     def between(self, first: int, upto: int) -> list[LogId]:
         """Return the ids from `first` to `upto`, both included, which must exist."""
-        if self._first and self._first[-1] <= first and upto <= self.last.index:
+        if self._first_indexes and self._first_indexes[-1] <= first and upto <= self.last.index:
             term = self._terms[-1]
             node_id = self._nodes[-1]
             return [LogId(term, node_id, LogIndex(index)) for index in range(first, upto + 1)]
@@ -88,7 +90,7 @@ class LogIdList:
         assert upto > self.last.index
         assert term >= self.last.term
         if not self._terms or self._terms[-1] != term:
-            self._first.append(self.last.index + 1)
+            self._first_indexes.append(self.last.index + 1)
             self._terms.append(term)
             self._nodes.append(node_id)
         self.last = LogId(term, node_id, LogIndex(upto))
@@ -108,8 +110,8 @@ class LogIdList:
         """Remove every id after `after`."""
         self.last = self.at(after)
         self.sizes.truncate(after)
-        while self._first and self._first[-1] > after:
-            self._first.pop()
+        while self._first_indexes and self._first_indexes[-1] > after:
+            self._first_indexes.pop()
             self._terms.pop()
             self._nodes.pop()
 
@@ -119,17 +121,17 @@ class LogIdList:
         if upto.index >= self.last.index:
             self.reset(upto)
             return
-        keep = bisect_right(self._first, upto.index + 1) - 1
-        del self._first[:keep]
+        keep = bisect_right(self._first_indexes, upto.index + 1) - 1
+        del self._first_indexes[:keep]
         del self._terms[:keep]
         del self._nodes[:keep]
-        self._first[0] = upto.index + 1
+        self._first_indexes[0] = upto.index + 1
         self.purged = upto
 
     def reset(self, upto: LogId) -> None:
         """Remove every id; the log continues after `upto`."""
         self.sizes.purge(self.last.index)
-        self._first.clear()
+        self._first_indexes.clear()
         self._terms.clear()
         self._nodes.clear()
         self.purged = upto
@@ -145,16 +147,16 @@ class LogIdList:
         """
         if index <= self.purged.index:
             return self.purged
-        run = bisect_right(self._first, min(index, self.last.index)) - 1
         end = min(index, self.last.index)
+        run = bisect_right(self._first_indexes, end) - 1
         while run >= 0 and self._terms[run] > term:
-            end = self._first[run] - 1
+            end = self._first_indexes[run] - 1
             run -= 1
         return self.at(end) if run >= 0 else self.purged
 
     def runs(self) -> list[tuple[int, Term, NodeId]]:
         """Return (first index, term, node id) of every run."""
-        return list(zip(self._first, self._terms, self._nodes, strict=True))
+        return list(zip(self._first_indexes, self._terms, self._nodes, strict=True))
 
     def __repr__(self) -> str:
-        return f"LogIdList(purged {self.purged}, last {self.last}, {len(self._first)} runs)"
+        return f"LogIdList(purged {self.purged}, last {self.last}, {len(self._first_indexes)} runs)"

@@ -1,9 +1,11 @@
 """Membership changes: learners in one step, voters through a joint configuration.
 
 Rules:
-1. Only a leader whose own first entry is committed changes members, one change at a time (the 2015
-   bug of single-server changes).
-2. A voter must have been a learner that caught up.
+1. Only a leader whose own first entry is committed changes members, one change at a time. Otherwise its
+   change and an uncommitted change of an earlier leader could have no quorum in common.
+2. A voter must have been a learner that holds entries and lags little (`_why_too_far_behind_to_vote`).
+   An operator's promotion needs no more. A wait for a learner, and the promotion in rule 5, last until
+   the learner has *caught up*, which is stricter (`_is_caught_up`).
 3. A change of voters takes two entries: the joint configuration, which needs both quorums, and,
    once that is committed, the new configuration. The node that leads at that time appends the
    second entry, so every change is completed.
@@ -30,7 +32,7 @@ from raft_engine.types.ids import Incarnation, Millis, NodeId, PeerId
 from raft_engine.types.membership import Membership, NodeAddress, encode_membership
 from raft_engine.types.outcomes import Refusal, RefusalCode, TriggerOutcome
 
-VoterSet = dict[NodeId, Incarnation]
+Incarnations = dict[NodeId, Incarnation]
 
 # -- requests --------------------------------------------------------------------------------------
 
@@ -45,13 +47,13 @@ def on_change_requested(state: RaftState, event: MembershipChangeRequested, now:
     if refusal is not None:
         out.respond(event.ticket, refusal)
         return
-    target = _plan(state, leader, event)
-    if isinstance(target, Refusal):
-        out.respond(event.ticket, target)
-    elif target == state.membership:
+    planned = _plan(state, leader, event)
+    if isinstance(planned, Refusal):
+        out.respond(event.ticket, planned)
+    elif planned == state.membership:
         _wait_or_answer(state, leader, event, now, out)
     else:
-        _append(state, target, now, out)
+        _append(state, planned, now, out)
         learners = event.add_learners if event.blocking else {}
         leader.changes.append(PendingChange(event.ticket, learners, now + event.wait_ms))
         on_progress(state, now, out)
@@ -62,16 +64,16 @@ def _wait_or_answer(
     state: RaftState, leader: LeaderState, event: MembershipChangeRequested, now: Millis, out: Outbox
 ) -> None:
     """Answer a request that changes no member; wait if a learner has to catch up."""
-    if event.blocking and event.add_learners and not _caught_up(state, leader, event.add_learners):
+    if event.blocking and event.add_learners and not _are_all_caught_up(state, leader, event.add_learners):
         leader.changes.append(PendingChange(event.ticket, event.add_learners, now + event.wait_ms))
         return
-    out.respond(
-        event.ticket,
-        TriggerOutcome(False, True, f"the cluster has {state.members_in_words()} already", _describe_membership(state)),
-    )
+    detail = f"the cluster has {state.members_in_words()} already"
+    outcome = TriggerOutcome(changed=False, observed=True, detail=detail, effective=_describe_membership(state))
+    out.respond(event.ticket, outcome)
 
 
 def _why_not(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | None:
+    """Return why this leader cannot begin any membership change now, or None if it can."""
     me = state.me.node_id
     if leader.transfer is not None:
         detail = f"leadership is being transferred to node {leader.transfer.to.node_id}"
@@ -111,14 +113,14 @@ def _plan(state: RaftState, leader: LeaderState, event: MembershipChangeRequeste
 
 
 def _learners_after(
-    event: MembershipChangeRequested, learners: VoterSet, old_voters: VoterSet, new_voters: VoterSet
-) -> VoterSet:
+    event: MembershipChangeRequested, learners: Incarnations, old_voters: Incarnations, new_voters: Incarnations
+) -> Incarnations:
     """Return `learners` with the voters that the change demotes, and without the nodes that it promotes or removes."""
     if event.retain:
         demoted = {node_id: old_voters[node_id] for node_id in old_voters.keys() - new_voters.keys()}
         learners = learners | demoted
     removed_ids = event.remove_learners | event.remove_members
-    remaining: VoterSet = {}
+    remaining: Incarnations = {}
     for node_id, incarnation in learners.items():
         is_voter = new_voters.get(node_id) == incarnation
         if not is_voter and node_id not in removed_ids:
@@ -126,7 +128,7 @@ def _learners_after(
     return remaining
 
 
-def _refuse_unknown_nodes(state: RaftState, event: MembershipChangeRequested, learners: VoterSet) -> Refusal | None:
+def _refuse_unknown_nodes(state: RaftState, event: MembershipChangeRequested, learners: Incarnations) -> Refusal | None:
     """Return a refusal if the change names a node that is not a member, or not a learner."""
     members = learners.keys() | state.membership.configs[-1].keys()
     must_be_members = (event.remove_voters | event.remove_members).union(event.set_addresses)
@@ -140,8 +142,8 @@ def _refuse_unknown_nodes(state: RaftState, event: MembershipChangeRequested, le
 
 
 def _wanted_voters(
-    state: RaftState, leader: LeaderState, event: MembershipChangeRequested, learners: VoterSet
-) -> VoterSet | Refusal:
+    state: RaftState, leader: LeaderState, event: MembershipChangeRequested, learners: Incarnations
+) -> Incarnations | Refusal:
     """Return the wanted voters with their incarnations.
 
     A node that returned blank can be a voter in its old incarnation and a learner in its new one. It
@@ -154,7 +156,7 @@ def _wanted_voters(
     wanted_ids = (base_ids | event.add_voters) - event.remove_voters - event.remove_members
     if not wanted_ids:
         return Refusal(RefusalCode.EMPTY_MEMBERSHIP, "a cluster needs at least one voter", state.me.node_id)
-    new_voters: VoterSet = {}
+    new_voters: Incarnations = {}
     for node_id in sorted(wanted_ids):
         learner_incarnation = learners.get(node_id) if node_id in named_in_request else None
         incarnation = learner_incarnation or old_voters.get(node_id)
@@ -171,15 +173,15 @@ def _wanted_voters(
 
 
 def _why_not_promote(state: RaftState, leader: LeaderState, learner: PeerId) -> Refusal | None:
-    """Return a refusal if `learner` has not caught up (rule 2)."""
-    lacks = _what_it_lacks(state, leader.progress.get(learner))
+    """Return a refusal if `learner` is too far behind to become a voter (rule 2)."""
+    lacks = _why_too_far_behind_to_vote(state, leader.progress.get(learner))
     if not lacks:
         return None
     hint = "wait until the node has caught up: add it with the option blocking, or check its lag"
     return Refusal(RefusalCode.TARGET_LAGGING, f"node {learner.node_id} {lacks}", state.me.node_id, hint=hint)
 
 
-def _what_it_lacks(state: RaftState, progress: Progress | None) -> str:
+def _why_too_far_behind_to_vote(state: RaftState, progress: Progress | None) -> str:
     """Return why a learner must not become a voter yet, or nothing if it may. A blank voter grants
     no vote, so a quorum that needs that voter could elect no leader.
     """
@@ -199,7 +201,7 @@ def _not_found(state: RaftState, node_id: NodeId, what: str) -> Refusal:
     )
 
 
-def _membership(configs: tuple[VoterSet, ...], learners: VoterSet, nodes: dict[NodeId, NodeAddress]) -> Membership:
+def _membership(configs: tuple[Incarnations, ...], learners: Incarnations, nodes: dict[NodeId, NodeAddress]) -> Membership:
     """Return a membership that keeps only the addresses of its members."""
     named = {node_id for config in configs for node_id in config} | learners.keys()
     return Membership(configs, learners, {node_id: nodes[node_id] for node_id in sorted(named)})
@@ -240,21 +242,23 @@ def on_progress(state: RaftState, now: Millis, out: Outbox) -> None:
 def _answer_finished_changes(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     waiting = []
     for change in leader.changes:
-        if _caught_up(state, leader, change.learners):
-            out.respond(change.ticket, TriggerOutcome(True, True, state.members_in_words(), _describe_membership(state)))
+        if _are_all_caught_up(state, leader, change.learners):
+            detail = state.members_in_words()
+            outcome = TriggerOutcome(changed=True, observed=True, detail=detail, effective=_describe_membership(state))
+            out.respond(change.ticket, outcome)
         else:
             waiting.append(change)
     leader.changes = waiting
 
 
-def _caught_up(state: RaftState, leader: LeaderState, learners: dict[PeerId, NodeAddress]) -> bool:
+def _are_all_caught_up(state: RaftState, leader: LeaderState, learners: dict[PeerId, NodeAddress]) -> bool:
     """Return whether all `learners` that are still members have caught up."""
     targets = [leader.progress[peer] for peer in learners if peer in leader.progress]
-    return all(is_at_line_rate(state, progress) for progress in targets)
+    return all(_is_caught_up(state, progress) for progress in targets)
 
 
-def is_at_line_rate(state: RaftState, progress: Progress) -> bool:
-    """Return whether a target holds the effective configuration and lacks few other entries."""
+def _is_caught_up(state: RaftState, progress: Progress) -> bool:
+    """Return whether replication to a node is running, and it holds the effective configuration and lags little."""
     lag = state.log.last.index - progress.matching
     has_configuration = progress.matching >= state.effective.log_id.index
     return progress.mode is Mode.REPLICATE and has_configuration and lag <= state.config.replication_lag_threshold
@@ -273,7 +277,8 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
             if peer in leader.progress
         ]
         detail = f"the change to {state.members_in_words()} continues{''.join(behind)}"
-        out.respond(change.ticket, TriggerOutcome(True, False, detail, _describe_membership(state)))
+        outcome = TriggerOutcome(changed=True, observed=False, detail=detail, effective=_describe_membership(state))
+        out.respond(change.ticket, outcome)
 
 
 def _describe_membership(state: RaftState) -> dict[str, object]:
@@ -321,16 +326,23 @@ def on_step_down_requested(state: RaftState, event: StepDownRequested, now: Mill
     """Make a removed leader step down (openraft `refresh_server_state`)."""
     me = state.me.node_id
     if state.leader is None:
-        out.respond(event.ticket, TriggerOutcome(False, True, f"node {me} does not lead", {"leader": state.known_leader}))
-    elif state.membership.configs[-1].get(me) == state.me.incarnation:
+        detail = f"node {me} does not lead"
+        outcome = TriggerOutcome(changed=False, observed=True, detail=detail, effective={"leader": state.known_leader})
+        out.respond(event.ticket, outcome)
+        return
+    stays_voter = state.membership.configs[-1].get(me) == state.me.incarnation
+    if stays_voter:
         detail = f"node {me} is a voter; the cluster has {state.members_in_words()}"
         out.respond(event.ticket, Refusal(RefusalCode.IS_LEADER, detail, me, hint="transfer leadership to another voter"))
-    elif state.is_voter or state.effective.log_id.index > state.committed:
+        return
+    is_among_old_voters = state.is_voter  # of a joint configuration, since it is not among the new ones
+    if is_among_old_voters or state.effective.log_id.index > state.committed:
         detail = f"the change to {state.members_in_words()} (entry {state.effective.log_id.index}) is not finished"
         out.respond(event.ticket, Refusal(RefusalCode.CHANGE_IN_PROGRESS, detail, me, hint="wait until it is committed"))
-    else:
-        step_down(state, f"node {me} is no longer a voter and was asked to step down", now, out)
-        out.respond(event.ticket, TriggerOutcome(True, True, f"node {me} has stepped down", {"leader": None}))
+        return
+    step_down(state, f"node {me} is no longer a voter and was asked to step down", now, out)
+    detail = f"node {me} has stepped down"
+    out.respond(event.ticket, TriggerOutcome(changed=True, observed=True, detail=detail, effective={"leader": None}))
 
 
 # -- re-admitting a returned node ------------------------------------------------------------------
@@ -339,7 +351,7 @@ def on_step_down_requested(state: RaftState, event: StepDownRequested, now: Mill
 def _readmit(state: RaftState, leader: LeaderState, membership: Membership, now: Millis, out: Outbox) -> None:
     """Take the next step to re-admit the new incarnation of a node.
 
-    The first step adds it as a learner, if the operator allowed that. The second step is the joint
+    The first step adds it as a learner, if the operator permitted that. The second step is the joint
     change. A call appends at most one configuration, and looks for a second step before a first one.
 
     The configuration itself shows that a re-admission has begun, so any later leader completes the
@@ -356,8 +368,8 @@ def _promote_returned_node(state: RaftState, leader: LeaderState, membership: Me
     Return whether there was such a learner.
     """
     for node_id, incarnation in sorted(membership.learners.items()):
-        target = leader.progress.get(PeerId(node_id, incarnation))
-        if node_id in membership.configs[-1] and target is not None and is_at_line_rate(state, target):
+        progress = leader.progress.get(PeerId(node_id, incarnation))
+        if node_id in membership.configs[-1] and progress is not None and _is_caught_up(state, progress):
             learners = dict(membership.learners)
             del learners[node_id]
             voters = membership.configs[-1] | {node_id: incarnation}
@@ -369,13 +381,16 @@ def _promote_returned_node(state: RaftState, leader: LeaderState, membership: Me
 def _add_returned_node_as_learner(
     state: RaftState, leader: LeaderState, membership: Membership, now: Millis, out: Outbox
 ) -> None:
-    """Add one new incarnation that answers at a member's address as a learner, if it may return."""
+    """Add one new incarnation that answers at a member's address as a learner.
+
+    The node must be permitted to return, and the leader must be free to begin a change.
+    """
     for progress in leader.progress.values():
         if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
             node_id = progress.peer.node_id
             incarnation = Incarnation(progress.replaced_by)
             if membership.learners.get(node_id) != incarnation:
-                _use_permission(leader, node_id)
+                _consume_permission_to_return(leader, node_id)
                 out.report("revert_allowed", f"node {node_id} is re-admitted as incarnation {incarnation[:8]}", node_id)
                 learners = membership.learners | {node_id: incarnation}
                 _append(state, _membership(membership.configs, learners, membership.nodes), now, out)
@@ -383,10 +398,12 @@ def _add_returned_node_as_learner(
 
 
 def _may_return(state: RaftState, progress: Progress, now: Millis) -> bool:
+    """Return whether an operator has permitted this node's return (it is *armed*), or the settings permit every return."""
     return progress.is_armed(now) or state.config.allow_log_reversion
 
 
-def _use_permission(leader: LeaderState, node_id: NodeId) -> None:
+def _consume_permission_to_return(leader: LeaderState, node_id: NodeId) -> None:
+    """Withdraw the operator's permission, which is valid for one return."""
     for progress in leader.progress.values():
         if progress.peer.node_id == node_id:
             progress.armed_until = None

@@ -69,9 +69,12 @@ def end_recovery(state: RaftState, out: Outbox) -> None:
     if recovery is None:
         return
     until = recovery.until
+    # If the purge ends exactly at `until`, the log still knows that id, and `has` compares it below.
     is_in_snapshot = state.snapshot.last_log_id.index >= until.index or state.log.purged.index > until.index
-    agreed = min(state.committed, state.flushed)
-    has_committed_later_term = agreed > state.log.purged.index and state.log.at(agreed).term > until.term
+    durably_committed = min(state.committed, state.flushed)
+    has_committed_later_term = (
+        durably_committed > state.log.purged.index and state.log.at(durably_committed).term > until.term
+    )
     if is_in_snapshot or has_committed_later_term or (state.flushed >= until.index and state.log.has(until)):
         state.recovery = None
         out.push(SaveHardState(state.next_io(), state.hard_state()))

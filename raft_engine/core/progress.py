@@ -64,7 +64,7 @@ class Progress:
     next: int
     """The index of the next entry to send."""
     sent_upto: int = 0
-    """The highest index of this leader's term that the target can hold. Such entries were either
+    """An upper bound on the entries of this leader's term that the target may have received. They were either
     sent to the target, or already existed when this object was created.
     """
     mode: Mode = Mode.PROBE
@@ -78,7 +78,9 @@ class Progress:
     """The highest commit index that was sent to the target."""
     acked_round: int = 0
     acked_at: Millis = NEVER
-    """When the newest answered round was sent. The target has followed no other node since then."""
+    """When the newest answered round was sent. The target still followed this leader after that time, so the
+    leader's lease is measured from it.
+    """
     heard_at: Millis | None = None
     """When the target's last answer arrived, or None before its first answer."""
     round_trips_ms: deque[Millis] = field(default_factory=latest_durations)
@@ -110,10 +112,11 @@ class Progress:
     has_repeated_byte: bool = False
     """Whether the byte at `snapshot_offset` was sent again (`retransmission`)."""
     fitness: int = 0
-    """The `Fitness` in the target's last answer."""
+    """How well the target could serve as the leader, by its last answer: a value of `types.damage.Fitness`."""
     received: LogId = BEFORE_LOG
     """The end of the log in the target's last answer. It may not be durable."""
     transfer_failed_at: Millis = NEVER
+    """When a transfer of the leadership to the target last failed."""
 
     @property
     def counts(self) -> bool:
@@ -153,12 +156,12 @@ class Progress:
             self.mode = Mode.REPLICATE
             if self.inflight:  # the rest of the probe's entries is on its way
                 self.next = self.inflight[-1].last_index + 1
-        has_risen = matching > self.matching
-        if has_risen:
+        is_news = matching > self.matching
+        if is_news:
             self.matching = matching
         self.promised = max(self.promised, matching)
         self.next = max(self.next, matching + 1)
-        return has_risen
+        return is_news
 
     def probe(self, session: int, next_index: int) -> None:
         """Begin a session that searches for the last common entry."""
@@ -166,7 +169,7 @@ class Progress:
         self._enter(Mode.PROBE)
         self.next = max(next_index, self.matching + 1)
 
-    def ship(self, session: int, meta: SnapshotMeta) -> None:
+    def begin_snapshot(self, session: int, meta: SnapshotMeta) -> None:
         """Begin a session that sends a snapshot."""
         self.session = session
         self._enter(Mode.SNAPSHOT)
@@ -176,15 +179,13 @@ class Progress:
         self.next = max(meta.last_log_id.index, self.matching) + 1
 
     def quarantine(self, session: int) -> None:
-        """Exclude the target from every quorum: it lost entries without permission."""
+        """Fence the target, which has lost entries without permission: in mode REVERTED it counts for no quorum."""
         self.session = session
         self._enter(Mode.REVERTED)
         self.matching = 0
 
     def forget(self, session: int) -> None:
-        """Reset the progress, as the loss is allowed: discard every acknowledgement and probe the
-        log.
-        """
+        """Reset the progress after a permitted revert: discard every acknowledgement and probe the log."""
         self.matching = 0
         self.promised = 0
         self.armed_until = None

@@ -38,7 +38,7 @@ def on_purge_log_requested(state: RaftState, event: PurgeLogRequested, now: Mill
     elif end == 0:
         detail = f"node {state.me.node_id} has no snapshot, so nothing can be purged"
         out.respond(event.ticket, Refusal(RefusalCode.NO_SNAPSHOT, detail, hint="take a snapshot first"))
-    elif end <= state.purged.index:
+    elif end <= state.purged.index:  # everything that the snapshot covers is purged already
         out.respond(event.ticket, _outcome(state, event.upto, changed=False))
     else:
         upto = min(event.upto, end)
@@ -54,16 +54,16 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     The number of kept entries is limited, and so is their size: by the setting or by the size of
     the snapshot, whichever is larger. Beyond that size, a snapshot is cheaper to send.
     """
-    covered = state.snapshot.last_log_id.index
+    snapshot_end = state.snapshot.last_log_id.index
     bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
-    # Each `end` is the last entry to purge. The targets may lower the end by count, but not the end by bytes.
-    end_by_bytes = state.log.sizes.end_of_surplus(covered, bytes_max)
-    end_by_count = covered - state.config.max_in_snapshot_log_to_keep
-    end_for_targets = _unneeded_upto(state, end_by_count, now)
-    end = max(end_for_targets, end_by_bytes)
-    state.keeps_entries_for_targets = end < end_by_count
-    if end >= state.purge_upto.index + state.config.purge_batch_size:
-        _schedule(state, end)
+    forced_upto = state.log.sizes.end_of_surplus(snapshot_end, bytes_max)
+    wanted_upto = snapshot_end - state.config.max_in_snapshot_log_to_keep
+    # Purge less than wanted while a target is catching up (rule 4), but never keep more than `bytes_max`.
+    unneeded_upto = _unneeded_upto(state, wanted_upto, now)
+    upto = max(unneeded_upto, forced_upto)
+    state.keeps_entries_for_targets = upto < wanted_upto
+    if upto >= state.purge_upto.index + state.config.purge_batch_size:
+        _schedule(state, upto)
     resume(state, out)
 
 
@@ -78,13 +78,14 @@ def _unneeded_upto(state: RaftState, wanted: int, now: Millis) -> int:
     """Return the last entry, at most `wanted`, that no target needs in order to catch up (rule 4)."""
     if state.leader is None:
         return wanted
-    end = wanted
+    upto = wanted
     for progress in state.leader.progress.values():
         if progress.snapshot is not None and progress.connected:
-            end = min(end, progress.snapshot.last_log_id.index)
+            upto = min(upto, progress.snapshot.last_log_id.index)
         elif progress.next <= wanted and progress.is_advancing(state.config, now):
-            end = min(end, progress.matching)
-    return end
+            # The target is catching up. Entries in flight may have to be sent again, so keep all unacknowledged ones.
+            upto = min(upto, progress.matching)
+    return upto
 
 
 def _schedule(state: RaftState, upto: int) -> None:
@@ -130,21 +131,28 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     """Answer the callers whose wait is over, naming the nodes that defer the purge. The purge
     remains scheduled.
     """
-    for waiter in [waiter for waiter in state.purge_waiters if now >= waiter.deadline]:
+    expired = [waiter for waiter in state.purge_waiters if now >= waiter.deadline]
+    for waiter in expired:
         state.purge_waiters.remove(waiter)
-        held_by = _needed_by(state, state.purge_upto)
-        why = "under way"
-        if held_by:
-            noun = "nodes" if len(held_by) > 1 else "node"
-            why = f"deferred: requests to {noun} {', '.join(map(str, held_by))} need the entries"
-        effective: dict[str, object] = {"upto": waiter.upto, "deferred_by": held_by}
-        out.respond(waiter.ticket, TriggerOutcome(True, False, f"purge up to {waiter.upto} is {why}", effective))
+        deferred_by = _needed_by(state, state.purge_upto)
+        out.respond(waiter.ticket, _unfinished_outcome(waiter, deferred_by))
+
+
+def _unfinished_outcome(waiter: PurgeWaiter, deferred_by: list[NodeId]) -> TriggerOutcome:
+    """Return the answer for a purge that is scheduled, but has not finished in time."""
+    why = "under way"
+    if deferred_by:
+        noun = "nodes" if len(deferred_by) > 1 else "node"
+        why = f"deferred: requests to {noun} {', '.join(map(str, deferred_by))} need the entries"
+    detail = f"purge up to {waiter.upto} is {why}"
+    effective: dict[str, object] = {"upto": waiter.upto, "deferred_by": deferred_by}
+    return TriggerOutcome(changed=True, observed=False, detail=detail, effective=effective)
 
 
 def _outcome(state: RaftState, requested: int, *, changed: bool) -> TriggerOutcome:
     upto = state.purged.index
-    end = state.snapshot.last_log_id.index
+    snapshot_end = state.snapshot.last_log_id.index
     detail = f"purged up to {upto}" if changed else f"already purged up to {upto}"
-    if requested > end:
-        detail += f" (asked for {requested}; the snapshot ends at {end})"
-    return TriggerOutcome(changed, True, detail, {"upto": upto})
+    if requested > snapshot_end:
+        detail += f" (asked for {requested}; the snapshot ends at {snapshot_end})"
+    return TriggerOutcome(changed=changed, observed=True, detail=detail, effective={"upto": upto})

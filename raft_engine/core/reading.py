@@ -14,13 +14,20 @@ Rules:
 6. While a stalled disk holds up the entries that a read needs, the read is refused at the next tick.
 
 A *round* is one heartbeat to every other member. Reads that arrive during a round share the next one.
-The reads of one event wait under one *number*, which is their key in `state.read_waiters`. Their index
-is 0 until they get their read index.
+
+The reads of one event wait under one *number*, which is their key in `state.read_waiters`. Numbers rise.
+The id of a follower's request is the number of the newest read that the request covers.
+
+The leader keeps its own reads and its followers' requests together. Each has a number and a `requester`,
+which is the follower, or None for the leader's own reads. They wait for the next round in
+`leader.waiting_reads`, and for the answers to their round in `leader.reads`.
 
 Source: dissertation 6.4; openraft `raft/linearizable_read/`; etcd `read_only.go`.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from raft_engine.core.commands import SendMessage
 from raft_engine.core.committing import serve_reads
@@ -37,6 +44,12 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 CLOCK_DRIFT = 0.1
 """The assumed maximum difference in clock speed. It is far above that of any oscillator, and is the
 allowance that etcd recommends for virtual machines."""
+_NO_REQUEST: Final = 0
+"""The value of `state.read_question` while no request to a leader is unanswered."""
+_NO_INDEX_YET: Final = 0
+"""The index of reads that still wait for their read index."""
+_REFUSED: Final = 0
+"""The index with which a node that does not lead answers a request. No entry has this index."""
 
 
 def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out: Outbox) -> None:
@@ -54,14 +67,16 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
         return
     state.last_read_id += 1
     number = state.last_read_id
-    state.read_waiters[number] = ReadWaiter(event.tickets, 0, now + event.wait_ms)
+    state.read_waiters[number] = ReadWaiter(event.tickets, _NO_INDEX_YET, now + event.wait_ms)
     if leader is None:
-        _ask_leader(state, now, out)
+        leader_owes_answer = state.read_question != _NO_REQUEST and state.read_asked_of == state.known_leader
+        if not leader_owes_answer:  # otherwise these reads share the next request (rule 4)
+            _ask_leader(state, number, now, out)
     elif event.lease and _lease_read_allowed(state, leader, now):
-        _answer(state, number, None, state.committed, out)
+        _answer(state, number, requester=None, index=state.committed, out=out)
         serve_reads(state, out)
     else:
-        _wait_for_round(state, leader, number, None, now, out)
+        _wait_for_round(state, leader, number, requester=None, now=now, out=out)
     if event.wait_ms <= 0 and number in state.read_waiters:
         _end_wait(state, number, out)
 
@@ -75,29 +90,32 @@ def _recovering(state: RaftState) -> Refusal:
     return Refusal(RefusalCode.RECOVERING, detail, state.known_leader, hint="ask another node")
 
 
-def _ask_leader(state: RaftState, now: Millis, out: Outbox, *, again: bool = False) -> None:
-    """Request the read index for every waiting read. Unless `again` is set, send no request while
-    the same leader still has to answer an earlier request.
+def _ask_leader(state: RaftState, request_id: int, now: Millis, out: Outbox) -> None:
+    """Request the read index for the reads with numbers up to `request_id`, if the leader is a known member."""
+    for peer in state.membership.members():
+        if peer.node_id == state.known_leader:
+            state.read_question = request_id
+            state.read_asked_of = peer.node_id
+            state.read_asked_at = now
+            out.push(SendMessage(peer, ReadIndexRequest(request_id)))
+
+
+def _ask_leader_again(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Repeat the request that the present leader has not answered, or else send one for every waiting read.
 
     A repeated request keeps its id, so that a slow answer to the first one still counts.
     """
-    is_unanswered = state.read_question != 0 and state.read_asked_of == state.known_leader
-    if is_unanswered and not again:
-        return
-    for peer in state.membership.members():
-        if peer.node_id == state.known_leader:
-            if not is_unanswered:
-                state.read_question = state.last_read_id
-            state.read_asked_of = peer.node_id
-            state.read_asked_at = now
-            out.push(SendMessage(peer, ReadIndexRequest(state.read_question)))
+    leader_owes_answer = state.read_question != _NO_REQUEST and state.read_asked_of == state.known_leader
+    request_id = state.read_question if leader_owes_answer else state.last_read_id
+    _ask_leader(state, request_id, now, out)
 
 
 def on_read_index_request(state: RaftState, sender: PeerId, request: ReadIndexRequest, now: Millis, out: Outbox) -> None:
     """Answer a follower that wants to serve reads."""
     if state.leader is None:
-        # The index 0 is a refusal, because no entry has that index.
-        out.push(SendMessage(sender, ReadIndexResponse(request.request_id, LogIndex(0), state.known_leader or NOBODY)))
+        out.push(
+            SendMessage(sender, ReadIndexResponse(request.request_id, LogIndex(_REFUSED), state.known_leader or NOBODY))
+        )
         return
     _wait_for_round(state, state.leader, request.request_id, sender, now, out)
 
@@ -107,19 +125,18 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
 
     Only the answer to the current request counts. An answer to an earlier request, or to a request
     from before a restart, may be out of date.
-
-    An answer with the index 0 is a refusal by a node that does not lead.
     """
-    if response.request_id != state.read_question or not state.read_question:
+    if state.read_question == _NO_REQUEST or response.request_id != state.read_question:
         return
-    state.read_question = 0
-    is_refused = response.index == 0
+    state.read_question = _NO_REQUEST
+    is_refused = response.index == _REFUSED
     if is_refused and response.leader == NOBODY:
         # The leader has just lost or transferred leadership. The next leader answers these reads,
         # or they are requested again.
         return
+    newest_covered = response.request_id
     covered_reads = [
-        number for number, read in state.read_waiters.items() if number <= response.request_id and not read.index
+        number for number, read in state.read_waiters.items() if number <= newest_covered and read.index == _NO_INDEX_YET
     ]
     for number in covered_reads:
         if is_refused:
@@ -129,12 +146,14 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
     if covered_reads:
         serve_reads(state, out)
     # The reads that arrived after the request need a request of their own (rule 4).
-    if state.leader is None and any(not read.index for read in state.read_waiters.values()):
-        _ask_leader(state, now, out)
+    if state.leader is None and any(read.index == _NO_INDEX_YET for read in state.read_waiters.values()):
+        _ask_leader(state, state.last_read_id, now, out)
 
 
 def _not_leader(state: RaftState, leader: NodeId) -> Refusal:
-    """Return the refusal of a read whose leader reported another leader."""
+    """Return the refusal of a read after the node that was asked, `state.known_leader`, has named `leader`
+    as the leader in its place.
+    """
     if leader == state.me.node_id:
         return state.refuse_not_leader()
     detail = f"node {state.me.node_id} is not the leader: node {leader} has taken over from node {state.known_leader}"
@@ -219,9 +238,9 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
         return
     if state.stall_holds_up_entries():
         _refuse_unapplied(state, out)
-    waits_for_leader = state.leader is None and any(not read.index for read in state.read_waiters.values())
+    waits_for_leader = state.leader is None and any(read.index == _NO_INDEX_YET for read in state.read_waiters.values())
     if waits_for_leader and now >= state.read_asked_at + state.config.election_timeout_min_ms:
-        _ask_leader(state, now, out, again=True)
+        _ask_leader_again(state, now, out)
     for number in [number for number, read in state.read_waiters.items() if now >= read.deadline]:
         _end_wait(state, number, out)
 
@@ -236,7 +255,7 @@ def _end_wait(state: RaftState, number: int, out: Outbox) -> None:
     """Refuse the reads under `number` as timed out, and say what they were waiting for."""
     read = state.read_waiters.pop(number)
     extra: dict[str, object] = {}
-    if read.index:
+    if read.index != _NO_INDEX_YET:
         detail = f"index {read.index} is not applied yet"
     else:
         detail = "no quorum has confirmed the leader"
@@ -247,8 +266,8 @@ def _end_wait(state: RaftState, number: int, out: Outbox) -> None:
 
 
 def _confirmed_by(state: RaftState, leader: LeaderState, number: int) -> dict[str, object]:
-    """Return the voters as `cluster`, and those that have answered the round of this read as `got`
-    (openraft `QuorumNotEnough`).
+    """Return the details of a timeout (openraft `QuorumNotEnough`). The key "cluster" has the voters,
+    and the key "got" has those that have answered the round of this read.
     """
     round_ = next((read.round for read in leader.reads if read.number == number and read.requester is None), None)
     voters = state.membership.voters()

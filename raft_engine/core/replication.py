@@ -14,6 +14,11 @@ Rules:
    stops. To detect this, a target reports the end of its log after it connects, before it is sent
    entries.
 
+Two indexes record what a target has acknowledged. `Progress.matching` is the one that counts for a quorum,
+and fencing sets it to 0. `Progress.promised` survives the fencing, so it is the one that reveals a loss.
+A request sets the flag `check` if the target has acknowledged `prev`, the entry before those sent, and the
+answer repeats the flag. So a conflict with `check` proves a loss (rule 4).
+
 `progress` explains targets, sessions and reverts. In `leader.voter_sets`, None stands for this node.
 Source: Raft paper 5.3, 5.4.2; dissertation 10.2; etcd `tracker/`; openraft
 `engine/handler/replication_handler/`.
@@ -246,18 +251,26 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
             return  # a newly connected target must first report the end of its log (rule 5)
         upto = min(last, progress.next + state.config.max_payload_entries - 1)
         progress.sent(upto, now)
-        check = prev.index <= progress.promised  # the target has acknowledged `prev`, so a conflict proves a loss
+        prev_was_acknowledged = prev.index <= progress.promised  # sent as `check`
         committed = LogIndex(min(state.committed, upto))
         progress.committed_sent = max(progress.committed_sent, committed)
         vote = leader.vote
         session = progress.session
         round_ = leader.round
         if upto == prev.index:  # a probe without entries
-            request = AppendRequest(vote, session, check, round_, prev, committed)
+            request = AppendRequest(vote, session, prev_was_acknowledged, round_, prev, committed)
             out.push(SendMessage(progress.peer, request))
         else:
             entries = ReplicateEntries(
-                progress.peer, vote, session, check, round_, prev, LogIndex(upto), committed, progress.is_spare
+                progress.peer,
+                vote,
+                session,
+                prev_was_acknowledged,
+                round_,
+                prev,
+                LogIndex(upto),
+                committed,
+                progress.is_spare,
             )
             out.push(entries)
 
@@ -289,8 +302,10 @@ def _send_heartbeat(
     prev = state.log.get(progress.matching) or BEFORE_LOG
     committed = LogIndex(min(state.committed, prev.index))
     progress.committed_sent = max(progress.committed_sent, committed)
-    check = True  # the target has acknowledged `prev`
-    request = AppendRequest(leader.vote, progress.session, check, leader.round, prev, committed, wants_answer=wants_answer)
+    prev_was_acknowledged = True  # sent as `check`
+    request = AppendRequest(
+        leader.vote, progress.session, prev_was_acknowledged, leader.round, prev, committed, wants_answer=wants_answer
+    )
     out.push(SendMessage(progress.peer, request))
 
 
@@ -299,7 +314,7 @@ def ship_snapshot(state: RaftState, leader: LeaderState, progress: Progress, now
     target report how much it has.
     """
     assert state.snapshot.last_log_id.index >= state.purge_upto.index
-    progress.ship(state.next_session(), state.snapshot)
+    progress.begin_snapshot(state.next_session(), state.snapshot)
     out.report("snapshot_transfer_started", f"{state.snapshot.last_log_id}", progress.peer.node_id)
     send_chunk(state, leader, progress, now, out)
 
@@ -351,28 +366,35 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
     if response.last.index > progress.sent_upto and response.last.term == leader.vote.term:
         # The target has an entry of this term that this process never sent (rule 5).
         raise RolledBack(_led_by_another_run(state, progress, response.last))
-    # The first answer in a round measures the round trip, provided that it can be the answer to the
-    # round's heartbeat. Heartbeats always set `check`, and the answer repeats it.
+
+    # The first answer in a round measures the round trip, if it can be the answer to the round's heartbeat.
+    # This must come before `note_contact`, which raises `acked_round`.
+    may_answer_heartbeat = response.check  # every heartbeat sets this flag
     is_first_in_round = response.round > progress.acked_round
-    if response.check and is_first_in_round and response.round in leader.round_sent_at:
+    if may_answer_heartbeat and is_first_in_round and response.round in leader.round_sent_at:
         progress.round_trips_ms.append(now - leader.round_sent_at[response.round])
     note_contact(leader, progress, response.round, now)
-    if response.accepted:
-        progress.fitness = response.fitness
-        progress.received = response.last
-        has_advanced = progress.mode is not Mode.REVERTED and progress.accept(response.matching.index)
-        if has_advanced:
-            if progress.matching > state.committed:
-                advance_commit(state, leader, out)
-            progress.advanced_at = now
-            progress.is_spare = _is_spare(leader, progress)
-        if progress.mode is Mode.PROBE and not progress.inflight:
-            # Entries beyond the end of the target's log would be sent in vain.
-            progress.next = min(progress.next, max(response.last.index, progress.promised) + 1)
-        if progress.snapshot is not None:
-            _end_needless_transfer(state, progress, progress.snapshot, response.last, out)
-    else:
+
+    if not response.accepted:
         _on_conflict(state, progress, response, now, out)
+        send(state, leader, progress, now, out)
+        return
+
+    progress.fitness = response.fitness
+    progress.received = response.last
+    is_fenced = progress.mode is Mode.REVERTED  # its acknowledgements are not recorded
+    has_advanced = False if is_fenced else progress.accept(response.matching.index)
+    if has_advanced:
+        if progress.matching > state.committed:
+            advance_commit(state, leader, out)
+        progress.advanced_at = now
+        progress.is_spare = _is_spare(leader, progress)
+
+    if progress.mode is Mode.PROBE and not progress.inflight:
+        # Entries beyond the end of the target's log would be sent in vain.
+        progress.next = min(progress.next, max(response.last.index, progress.promised) + 1)
+    if progress.snapshot is not None:
+        _end_needless_transfer(state, progress, progress.snapshot, response.last, out)
     send(state, leader, progress, now, out)
 
 
@@ -407,10 +429,15 @@ def _end_needless_transfer(state: RaftState, progress: Progress, meta: SnapshotM
     """
     if progress.matching >= meta.last_log_id.index:
         out.report("snapshot_transfer_finished", f"{meta.last_log_id}", progress.peer.node_id)
-        progress.probe(state.next_session(), progress.matching + 1)
-        progress.accept(progress.matching)
+        _replicate_after_matching(state, progress)
     elif last.index >= state.purge_upto.index and state.log.has(last):
         progress.probe(state.next_session(), last.index + 1)
+
+
+def _replicate_after_matching(state: RaftState, progress: Progress) -> None:
+    """Begin a session in mode REPLICATE. That mode is entered only through an accepted probe."""
+    progress.probe(state.next_session(), progress.matching + 1)
+    progress.accept(progress.matching)
 
 
 def note_contact(leader: LeaderState, progress: Progress, round_: int, now: Millis) -> None:
@@ -431,6 +458,7 @@ def _on_conflict(state: RaftState, progress: Progress, response: AppendResponse,
     if progress.mode is Mode.REVERTED:
         return
     if response.check:
+        # The target had acknowledged the entry that it lacks (rule 4).
         _on_revert(state, progress, response.last, now, out)
     elif conflict > progress.promised and progress.mode in {Mode.PROBE, Mode.REPLICATE}:
         # The logs can agree only before the conflict, within the target's log, and at an entry whose term
@@ -479,8 +507,8 @@ def on_peer_connected(state: RaftState, event: PeerConnected, now: Millis, out: 
     progress.failure = ""
     progress.replaced_by = progress.rolled_back = ""
     if progress.is_only_replaced:
-        # The expected incarnation is back, so it is no longer fenced. The probe still checks that
-        # it has what it acknowledged.
+        # The expected incarnation is back, so it is no longer fenced. The fencing has set `matching`
+        # to 0, so the probe starts from `promised`, and checks that the target still has that entry.
         next_index = progress.promised + 1 if progress.promised else progress.next
         progress.probe(state.next_session(), next_index)
     progress.awaits_answer = True

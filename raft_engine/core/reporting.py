@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from raft_engine.common.entry_waits import own_position, stalled_members
 from raft_engine.core.leader import LeaderState
-from raft_engine.core.progress import Mode, Progress
+from raft_engine.core.progress import NEVER, Mode, Progress
 from raft_engine.core.replication import has_quorum_contact, quorum_acked_at, quorum_silence
 from raft_engine.core.state import RaftState
 from raft_engine.types.durations import median
@@ -70,8 +70,8 @@ def _quorum_age(leader: LeaderState | None, now: Millis) -> Millis | None:
     """Return the age of the newest round that a quorum has answered, or None if there is no such round."""
     if leader is None:
         return None
-    age = now - quorum_acked_at(leader, now)
-    return age if age != float("inf") else None
+    acked_at = quorum_acked_at(leader, now)
+    return None if acked_at == NEVER else now - acked_at
 
 
 def _replication(state: RaftState, leader: LeaderState, now: Millis) -> dict[NodeId, ReplicationMetrics]:
@@ -81,11 +81,11 @@ def _replication(state: RaftState, leader: LeaderState, now: Millis) -> dict[Nod
 
 
 def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMetrics:
-    # A fenced target is reported as reverted even while it is disconnected.
+    # A target that has lost entries is reported as reverted even while it is disconnected.
     is_unreachable = not progress.connected and progress.mode is not Mode.REVERTED
-    permission_left_ms: Millis | None = None
+    revert_armed_ms: Millis | None = None
     if progress.is_armed(now) and progress.armed_until is not None:
-        permission_left_ms = progress.armed_until - now
+        revert_armed_ms = progress.armed_until - now
     round_trip_ms = median(progress.round_trips_ms) if progress.connected else None
     return ReplicationMetrics(
         peer=progress.peer,
@@ -93,7 +93,7 @@ def _target(state: RaftState, progress: Progress, now: Millis) -> ReplicationMet
         lag=state.log.last.index - progress.matching,
         state=ReplicationState.UNREACHABLE if is_unreachable else _STATES[progress.mode],
         last_ack_ms_ago=None if progress.heard_at is None else now - progress.heard_at,
-        revert_armed_ms=permission_left_ms,
+        revert_armed_ms=revert_armed_ms,
         snapshot_sent_bytes=progress.snapshot_offset if progress.snapshot is not None else 0,
         snapshot_size_bytes=progress.snapshot.size_bytes if progress.snapshot is not None else 0,
         round_trip_ms=round_trip_ms,
@@ -137,9 +137,9 @@ def _has_removed_itself(state: RaftState) -> bool:
     """
     me = state.me.node_id
     membership_entry = state.effective.log_id
-    is_own_entry = membership_entry.node_id == me
+    was_proposed_by_me = membership_entry.node_id == me
     is_committed = membership_entry.index <= state.committed
-    if not is_own_entry or not is_committed or state.membership.names(me):
+    if not was_proposed_by_me or not is_committed or state.membership.names(me):
         return False
     if state.leader is not None:
         return False

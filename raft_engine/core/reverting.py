@@ -7,10 +7,10 @@ no quorum.
 Rules:
 1. Only the leader gives the permission, and keeps it in memory. The permission ends when it is
    used, when it expires, or when the leader changes. The permission covers only the entries that
-   the node had acknowledged when it was given, and a later acknowledgement ends the permission. So
-   give the permission after the node has stopped.
-2. The permission discards the acknowledgements of the node so far and begins a new session. The
-   commit index stays.
+   the node had acknowledged when it was given (`Progress.promised`), and a later acknowledgement ends
+   the permission. So give the permission after the node has stopped.
+2. Once the permission is given, the node's acknowledgements so far stop counting for a quorum
+   (`Progress.matching`), and a new session begins. The commit index stays.
 3. The permission may be given before or after the loss is detected. A fenced node is re-admitted at
    once, unless it has to return as a new incarnation.
 4. Only a quorum of the other voters can admit a node whose directory was emptied. If there is no such
@@ -52,8 +52,10 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         detail = f"node {event.to} is not a member; the cluster has {state.members_in_words()}"
         out.respond(event.ticket, Refusal(RefusalCode.NODE_NOT_FOUND, detail, me))
         return
-    outcomes = [_set(state, leader, progress, event, now, out) for progress in targets]
-    outcome = outcomes[-1]
+    # The permission applies to every target, but the single reply describes the one that the leader added last.
+    for progress in targets[:-1]:
+        _give_or_withdraw(state, leader, progress, event, now, out)
+    outcome = _give_or_withdraw(state, leader, targets[-1], event, now, out)
     if _may_lose_quorum(state, leader, targets, now):
         warning = (
             f"do not empty node {event.to}: the voters that answer and keep their data are no quorum without it, "
@@ -80,7 +82,7 @@ def _staying(state: RaftState, leader: LeaderState, now: Millis) -> set[PeerId]:
     return staying
 
 
-def _set(
+def _give_or_withdraw(
     state: RaftState,
     leader: LeaderState,
     progress: Progress,
@@ -89,15 +91,23 @@ def _set(
     out: Outbox,
 ) -> TriggerOutcome:
     """Give or withdraw the permission of one target."""
-    node_id = progress.peer.node_id
-    was_armed = progress.is_armed(now)
     if not event.allow:
+        node_id = progress.peer.node_id
+        was_armed = progress.is_armed(now)
         progress.armed_until = None
         detail = f"node {node_id} may no longer revert" if was_armed else f"node {node_id} was not allowed to revert"
         return TriggerOutcome(
             changed=was_armed, observed=True, detail=detail, effective={"to": node_id, "allow": False, "term": state.term}
         )
+    return _give(state, leader, progress, event, now, out)
 
+
+def _give(
+    state: RaftState, leader: LeaderState, progress: Progress, event: AllowNextRevertRequested, now: Millis, out: Outbox
+) -> TriggerOutcome:
+    """Arm one target. If it is fenced and can stay the same incarnation, it uses the permission at once (rule 3)."""
+    node_id = progress.peer.node_id
+    was_armed = progress.is_armed(now)
     progress.armed_until = now + event.ttl_ms if event.ttl_ms > 0 else float("inf")
     progress.armed_upto = progress.promised
     effective: dict[str, object] = {"to": node_id, "allow": True, "term": state.term, "ttl_ms": event.ttl_ms or None}
@@ -109,18 +119,29 @@ def _set(
         return TriggerOutcome(changed=not was_armed, observed=True, detail=detail, effective=effective)
 
     if _can_stay_same_incarnation(progress):
-        # The fenced target uses the permission at once (rule 3). Send the log again from its beginning.
-        # If that is purged, probe backwards from its end.
+        # Resend the whole log if the leader still has it. Otherwise probe backwards from the leader's last entry.
+        has_whole_log = state.log.purged.index == 0
         progress.forget(state.next_session())
-        progress.next = 1 if not state.log.purged.index else state.log.last.index + 1
+        progress.next = 1 if has_whole_log else state.log.last.index + 1
         out.report("revert_allowed", f"node {node_id} is re-admitted", node_id)
         restart(state, leader, progress, now, out)
         detail = f"node {node_id} had reverted; it is re-admitted"
         return TriggerOutcome(changed=True, observed=True, detail=detail, effective=effective | {"used": True})
 
-    finding = "returned blank" if progress.replaced_by else "runs on an older copy of its data directory; empty it first"
-    detail = f"node {node_id} {finding}; it is re-admitted as a new incarnation"
-    return TriggerOutcome(changed=not was_armed, observed=True, detail=detail, effective=effective)
+    # The target stays fenced and armed. The node is admitted later, as a new incarnation.
+    return TriggerOutcome(
+        changed=not was_armed, observed=True, detail=_new_incarnation_detail(progress), effective=effective
+    )
+
+
+def _new_incarnation_detail(progress: Progress) -> str:
+    """Return the reply's text for a fenced target that has to return as a new incarnation."""
+    node_id = progress.peer.node_id
+    if progress.replaced_by:
+        return f"node {node_id} returned blank; it is re-admitted as a new incarnation"
+    return (
+        f"node {node_id} runs on an older copy of its data directory; empty it first; it is re-admitted as a new incarnation"
+    )
 
 
 def _discard_acknowledgements(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:

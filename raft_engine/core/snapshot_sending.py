@@ -45,7 +45,8 @@ def _continue_at(state: RaftState, progress: Progress, offset: int) -> None:
     """Record the offset that the target asks for, and begin a new session if the offset shows that chunks are lost.
 
     After a timeout, the leader sends only the first byte of the unanswered chunk again (`retransmission`).
-    If the target has gained exactly that byte, the chunk itself has never arrived.
+    If the target has gained exactly that byte, the chunk itself has never arrived. As after any
+    loss, a new session begins, so that late answers to the earlier requests are ignored (`progress`).
     """
     if progress.has_repeated_byte and offset == progress.snapshot_offset + 1:
         progress.session = state.next_session()
@@ -66,8 +67,8 @@ def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox)
     """Send a target the applied state, which the runtime has opened as a snapshot.
 
     The newest snapshot may be a *point*, which has no data to send (`snapshotting`). The applied state
-    is then sent in its place. Nothing is sent if the target does not wait for a point, or if the opened
-    state is older than that point.
+    is then sent in its place. Nothing is sent if the snapshot chosen for the target is not a point, or if
+    the opened state is older than that point.
     """
     leader = state.leader
     if leader is None:
@@ -76,7 +77,7 @@ def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox)
     if progress is None or progress.snapshot is None:
         return
     if progress.snapshot.is_point and progress.snapshot.last_log_id <= event.meta.last_log_id:
-        progress.ship(state.next_session(), event.meta)
+        progress.begin_snapshot(state.next_session(), event.meta)
         send_chunk(state, leader, progress, now, out)
 
 

@@ -11,19 +11,21 @@ Rules:
 3. After every new snapshot the policy may purge the log.
 4. Builds by policy take a small share of the time: after each build, the policy pauses in
    proportion to its duration. Otherwise a large state under a high load would be rewritten
-   continuously. An operator's request does not wait for the pause.
+   continuously. A start pauses the policy too, as if the stored snapshot had just been built. An
+   operator's request does not wait for the pause.
 5. The log is also bounded in bytes: by the larger of a setting and the size of the last snapshot,
    so that snapshots are written no faster than the log. At twice that bound the next build does not
    wait for the pause.
-6. A point takes almost no time, but the purge after it makes a lagging follower need the whole
-   state. So the pause after a point depends on the size of the state, and a large state keeps a
-   long log.
+6. A point takes almost no time, so rule 4 alone would allow constant points and purges. But a follower
+   that lags behind a purge needs the whole state. So a point is charged the time that a full snapshot
+   would take: the larger the state, the rarer the purges.
 7. A cluster with fewer than three voters is *small*. It cannot rebuild a voter from the others (a
-   rejoin), so each node needs a full snapshot as the second copy of its state:
-   - If the removal of a voter has made the cluster small, the node replaces its point at once.
-   - A restored cluster starts small and usually grows, which makes the full snapshot needless. So a
-     restored node waits `GROWTH_WAIT_MS` for a learner. If there is one, the node waits for the whole
-     pause of rule 4.
+   rejoin), so each node replaces its point by a full snapshot, as the second copy of its state. It
+   ignores the pause of rule 4 for that, except in two cases:
+   - Its last build has failed.
+   - The cluster may soon grow, as it usually does after a restore, which makes the full snapshot
+     needless. This is assumed if the cluster was already small at the last snapshot, and either it has a
+     learner, or the node's start or last build began less than `GROWTH_WAIT_MS` ago.
 8. A damaged node of a small cluster builds no snapshot, which would replace the good copy.
 Source: dissertation 5.1; openraft `engine/handler/snapshot_handler/`, `core/raft_core.rs`
 (`trigger_snapshot_by_policy`).
@@ -78,8 +80,8 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     if not is_policy_on or applied <= state.snapshot.last_log_id.index:
         return
     bytes_max = max(config.snapshot_log_bytes_since_last, state.snapshot.size_bytes)
-    new_bytes = state.log.sizes.total - state.snapshot_tried_total
-    new_entries = applied - state.snapshot_tried
+    new_bytes = state.log.sizes.total - state.snapshot_attempt_log_bytes
+    new_entries = applied - state.snapshot_attempt_index
     if now < state.snapshot_pause_until:
         is_due = new_bytes >= 2 * bytes_max
     else:
@@ -95,12 +97,16 @@ def on_start(state: RaftState, now: Millis) -> None:
 
 
 def for_small_cluster(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Replace a point by a full snapshot if there are too few voters for a rejoin (rule 7)."""
+    """Replace a point by a full snapshot if there are too few voters for a rejoin (rule 7).
+
+    `ticking` calls this only while the newest snapshot is a point.
+    """
     has_applied_membership = state.applied.index >= state.effective.log_id.index
     if state.membership.allows_rejoin or not has_applied_membership or _waits_for_pause(state, now):
         return
     is_policy_on = state.config.snapshot_logs_since_last > 0
-    if is_policy_on and state.applied.index > state.snapshot_tried:
+    has_applied_since_last_attempt = state.applied.index > state.snapshot_attempt_index
+    if is_policy_on and has_applied_since_last_attempt:
         _build(state, now, out)
 
 
@@ -111,7 +117,7 @@ def _waits_for_pause(state: RaftState, now: Millis) -> bool:
     """
     if now >= state.snapshot_pause_until:
         return False
-    last_build_failed = state.snapshot_tried > state.snapshot.last_log_id.index
+    last_build_failed = state.snapshot_attempt_index > state.snapshot.last_log_id.index
     return last_build_failed or _may_grow(state, now)
 
 
@@ -120,7 +126,9 @@ def _may_grow(state: RaftState, now: Millis) -> bool:
     had_enough_voters = state.snapshot.membership.membership.allows_rejoin
     if had_enough_voters:
         return False  # the cluster has shrunk since the snapshot
-    return bool(state.membership.learners) or now < state.snapshot_begun_at + GROWTH_WAIT_MS
+    # Until the first build, `snapshot_begun_at` is the time of the node's start (`on_start`).
+    awaits_first_learner = now < state.snapshot_begun_at + GROWTH_WAIT_MS
+    return bool(state.membership.learners) or awaits_first_learner
 
 
 def _pause(state: RaftState, meta: SnapshotMeta | None, took_ms: Millis, now: Millis) -> None:
@@ -141,8 +149,8 @@ def _build(state: RaftState, now: Millis, out: Outbox) -> None:
         return
     state.building_snapshot = True
     state.snapshot_begun_at = now
-    state.snapshot_tried = state.applied.index
-    state.snapshot_tried_total = state.log.sizes.total_at(state.applied.index)
+    state.snapshot_attempt_index = state.applied.index
+    state.snapshot_attempt_log_bytes = state.log.sizes.total_at(state.applied.index)
     out.push(BuildSnapshot())
 
 

@@ -16,13 +16,18 @@ Rules:
    earlier releases, which never report a stall.
    A voter that first needs older entries or a snapshot from the leader's disk cannot get the probe.
    It counts for that quorum if it answers and reports no stall.
-5. For 20 timeouts after a stall, a voter ranks as a successor like one whose elections are switched off
-   (`Fitness.DRAINED`). A voter that is not fully fit takes over only from a leader that cannot apply
-   the probe. So leadership does not circle among slow disks.
-6. A leader whose log suddenly hangs does not wait for the stall. It probes after a fifth of the timeout,
-   but not before an election timeout. If the others commit the probe within an election timeout, it
-   hands over to a fit voter. A log that has been that slow within the last 20 timeouts is merely busy,
-   and rule 4 applies to it.
+   The probe tests only the logs. So a leader that is stalled by another file first gives the voters a
+   quarter of a timeout to report stalls of their own.
+5. For 20 timeouts after a stall, a voter is a second-choice successor (`Fitness.DRAINED`). A leader that
+   has applied its probe is slow but still works, so it hands over only to a fully fit voter. Otherwise
+   leadership would circle among slow disks.
+6. A log *hangs suddenly* if all of the following hold:
+   - The wait for it has lasted at least a fifth of the timeout, and at least an election timeout.
+   - A quorum has stored entries that this log has not.
+   - It has not been that slow within the last 20 timeouts. Otherwise it is merely busy, and rule 4 applies.
+   A leader with such a log probes without waiting for the stall, and hands over to a fit voter if the
+   others commit the probe within an election timeout. A former leader with such a log tells its waiting
+   writers that their outcome is unknown.
 
 Waits are measured as follows:
 
@@ -30,7 +35,8 @@ Waits are measured as follows:
   covers every kind of log.
 - A call on another file counts only while its thread uses almost no CPU time. Gaps between ticks and an
   application's code never count. A large commit, a busy machine and a slow command are not stalls.
-- Log output counts only if it goes to a regular file. A stopped log collector would stall every node.
+- Writing diagnostic messages counts only if they go to a regular file. Otherwise a stopped collector of
+  those messages would stall every node.
 """
 
 from __future__ import annotations
@@ -54,6 +60,10 @@ REMEMBERED_TIMEOUTS: Final = 20
 """For how many stall timeouts a stall or a slow log is remembered."""
 EARLY_SHARE: Final = 0.2
 """The share of the stall timeout after which rule 6 applies."""
+PROBE_VALID_SHARE: Final = 0.5
+"""The share of the stall timeout within which a probe must be stored (rule 4)."""
+REPORT_WAIT_SHARE: Final = 0.25
+"""The share of the stall timeout that voters get, after a probe, to report their own stalls (rule 4)."""
 
 
 def ran_ms(state: RaftState, now: Millis) -> Millis:
@@ -192,22 +202,39 @@ def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: 
 def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
     """Take the next step of rule 4. Hand over if a recent probe justifies that, or probe again after half a timeout."""
     successor = _ready_successor(state, leader, now)
-    if successor is None or successor.fitness >= Fitness.HALTED:
+    if successor is None or not _can_serve(successor):
         return
     probe_age_in_timeouts = (now - leader.probed_at) / state.config.stall_timeout_ms
-    if probe_age_in_timeouts > 0.5:
+    if probe_age_in_timeouts > PROBE_VALID_SHARE:
         _probe(state, leader, now, out)
         return
-    if successor.matching < leader.probe_index or not _can_elect(state, leader, now):
-        return
-    # The probe tests only the logs. If another file hangs, the voters need time to report a stall of their own.
-    is_log_stalled = state.log_waited_ms >= state.config.stall_timeout_ms
-    voters_had_time = probe_age_in_timeouts > 0.25
-    if not is_log_stalled and not voters_had_time:
-        return
-    has_applied_probe = state.applied.index >= leader.probe_index
-    if successor.fitness == Fitness.FIT or not has_applied_probe:  # rule 5
+    probe_succeeded = successor.matching >= leader.probe_index and _can_elect(state, leader, now)
+    if (
+        probe_succeeded
+        and _knows_stalls_of_voters(state, probe_age_in_timeouts)
+        and _would_lead_better(state, leader, successor)
+    ):
         begin_transfer(state, leader, successor, now, out, is_named=False)
+
+
+def _can_serve(successor: Progress) -> bool:
+    """Return whether a successor is fit, drained or merely damaged, and not halted, untrusted or stalled."""
+    return successor.fitness < Fitness.HALTED
+
+
+def _knows_stalls_of_voters(state: RaftState, probe_age_in_timeouts: float) -> bool:
+    """Return whether this leader would know if the voters had the same stall as it has (rule 4).
+
+    For a stalled log, the probe shows that. For any other file, the voters need time to report it.
+    """
+    is_log_stalled = state.log_waited_ms >= state.config.stall_timeout_ms
+    return is_log_stalled or probe_age_in_timeouts > REPORT_WAIT_SHARE
+
+
+def _would_lead_better(state: RaftState, leader: LeaderState, successor: Progress) -> bool:
+    """Return whether the successor would be a better leader than this stalled one (rule 5)."""
+    is_leader_stuck = state.applied.index < leader.probe_index
+    return successor.fitness == Fitness.FIT or is_leader_stuck
 
 
 def _can_elect(state: RaftState, leader: LeaderState, now: Millis) -> bool:
@@ -227,4 +254,7 @@ def _waits_for_this_disk(state: RaftState, progress: Progress, now: Millis) -> b
         return False
     # Entries up to here are durable or purged, so sending them may take a read from this node's disk.
     on_disk_upto = max(state.flushed, state.purge_upto.index)
-    return progress.received.term < state.term or progress.received.index < on_disk_upto
+    lacks_entries_on_disk = progress.received.index < on_disk_upto
+    # Without an entry of this term, the end of the target's log does not show how much of it agrees.
+    has_nothing_of_this_term = progress.received.term < state.term
+    return has_nothing_of_this_term or lacks_entries_on_disk

@@ -248,8 +248,8 @@ class RaftState:
     """The end of the log when this process last stopped leading."""
     connected: set[PeerId] = field(default_factory=set)
     excluded: dict[PeerId, str] = field(default_factory=dict)
-    """The nodes that count for no quorum, with the reason. This node is included while it must not
-    participate. `participation` has the rules, and the code that changes this field.
+    """The nodes that count for no quorum, with the reason. This node itself is a key while it must
+    not participate. `participation` has the rules, and the code that changes this field.
     """
     last_io: int = 0
     """The number of the last write of the log that was issued. Those up to `flushed_io` are durable."""
@@ -259,6 +259,7 @@ class RaftState:
     action when `flushed_io` reaches that number.
     """
     last_session: int = 0
+    """The number of the latest replication session that this node has begun."""
     writes: deque[tuple[int, Ticket]] = field(default_factory=deque)
     """(index, ticket) of writes appended here that are not applied. They are kept when leadership
     is lost, since they may still be committed."""
@@ -279,10 +280,10 @@ class RaftState:
     """Whether the last purge by policy has left entries for a target (`purging`, rule 4)."""
     purge_waiters: list[PurgeWaiter] = field(default_factory=list)
     building_snapshot: bool = False
-    snapshot_tried: int = 0
+    snapshot_attempt_index: int = 0
     """The applied index when the last build of a snapshot began, whether or not it succeeded."""
-    snapshot_tried_total: int = 0
-    """The running size of the log (`LogSizes`) at the entry `snapshot_tried`."""
+    snapshot_attempt_log_bytes: int = 0
+    """The running size of the log (`LogSizes`) at the entry `snapshot_attempt_index`."""
     snapshot_begun_at: Millis = 0.0
     snapshot_pause_until: Millis = 0.0
     """The policy builds no snapshot before this time (`snapshotting`, rule 4)."""
@@ -302,7 +303,9 @@ class RaftState:
     read that the request is for.
     """
     read_asked_of: NodeId = NOBODY
+    """The node to which the latest `ReadIndexRequest` was sent."""
     read_asked_at: Millis = 0.0
+    """When that request was sent."""
     shut_down: bool = False
 
     # -- derived -----------------------------------------------------------------------------------
@@ -377,11 +380,12 @@ class RaftState:
 
     def update_fitness(self) -> None:
         """Set `fitness` after a change of `damage`, `flags` or the stall."""
+        was_stalled_recently = self.stalled_at is not None
         if self.stall:
             self.fitness = int(Fitness.STALLED)
         elif self.damage is not None:
             self.fitness = int(self.damage.fitness)
-        elif not self.flags.enable_elect or self.stalled_at is not None:
+        elif not self.flags.enable_elect or was_stalled_recently:
             self.fitness = int(Fitness.DRAINED)
         else:
             self.fitness = int(Fitness.FIT)
@@ -468,12 +472,12 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
         purge_upto=restored.purged,
         purge_submitted=restored.purged,
         purged=restored.purged,
-        snapshot_tried=restored.snapshot.last_log_id.index,
+        snapshot_attempt_index=restored.snapshot.last_log_id.index,
     )
     state.update_fitness()
     if restored.excluded:
         state.excluded[me] = restored.excluded
-    state.snapshot_tried_total = state.log.sizes.total_at(state.snapshot_tried)
+    state.snapshot_attempt_log_bytes = state.log.sizes.total_at(state.snapshot_attempt_index)
     state.ticked_at = now
     state.last_read_id = int(random() * READ_IDS)
     # A node that has seen a term may have promised a lease to another voter just before it stopped.

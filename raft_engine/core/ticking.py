@@ -35,8 +35,8 @@ SAMPLES_PER_STALL = 16
 """How often the leader samples the progress of the members within `stall_timeout_ms`."""
 QUORUM_SILENCE_FACTOR = 2
 """A leader without answers from a quorum refuses writes after one longest election timeout, and
-steps down after this many such timeouts. Otherwise followers might still receive its heartbeats,
-and not elect another leader.
+steps down after this many such timeouts. If it never stepped down, followers might still receive its
+heartbeats, and not elect another leader.
 """
 
 

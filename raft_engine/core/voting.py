@@ -1,5 +1,8 @@
 """Votes: the only writer of `state.vote`.
 
+A new vote can end a leadership or a candidacy. So this module also steps down, and answers the writes,
+reads and other requests that were waiting for the former leader.
+
 Rules:
 1. A vote never decreases, and is durable before it is sent.
 2. In one term a node votes for one candidate; a leader of the term replaces that vote.
@@ -93,7 +96,7 @@ def _record_winner(state: RaftState, term: Term, leader: NodeId, out: Outbox) ->
     it, whichever vote this node remembers.
     """
     winner = Vote(term, leader, committed=True)
-    is_term_durable = term <= state.vote.term and term <= state.flushed_vote.term
+    is_term_durable = term == state.vote.term and term <= state.flushed_vote.term
     if is_term_durable:
         state.vote = winner
     else:
@@ -170,7 +173,7 @@ def forward_held_writes(state: RaftState, out: Outbox) -> None:
 
 def fail_reads(state: RaftState, out: Outbox) -> None:
     """Refuse the reads that the former leader was to confirm. A read that already has its read index stays."""
-    state.read_question = 0
+    state.read_question = 0  # no `ReadIndexRequest` awaits an answer
     unconfirmed = [number for number, read in state.read_waiters.items() if not read.index]
     for number in unconfirmed:
         out.respond_reads(state.read_waiters.pop(number).tickets, state.refuse_not_leader())
@@ -212,9 +215,9 @@ def why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: M
     - `vote`: This node has voted for another candidate in that term.
     - `lease`: A leader may be active.
     - `log`: The candidate lacks entries.
-    - `removed`: One of the last four reasons applies, and the candidate is no longer a member.
+    - `removed`: Any reason but `mute` applies, and the candidate is no longer a member.
     """
-    reason = _why_not_grant(state, sender, request, now)
+    reason = _first_objection(state, sender, request, now)
     if reason not in {"", "mute"} and _is_removed(state, sender):
         return "removed"
     return reason
@@ -230,7 +233,8 @@ def _is_removed(state: RaftState, peer: PeerId) -> bool:
     return not committed.is_member(peer) and not state.membership.is_member(peer)
 
 
-def _why_not_grant(state: RaftState, sender: PeerId, request: VoteRequest, now: Millis) -> str:
+def _first_objection(state: RaftState, sender: PeerId, request: VoteRequest, now: Millis) -> str:
+    """Return the first reason to refuse `request`, regardless of whether its sender is a member, or ""."""
     if state.is_blank or state.shut_down:
         return "mute"
     if request.term < state.term:
@@ -259,8 +263,9 @@ def _must_hold(state: RaftState) -> LogId:
     and a candidate must not win only because of that loss. So the node also demands the barrier entry
     that was written before the wipe (see `barrier`).
 
-    Every later leader of the configuration that held the barrier has that entry. The demand stops a
-    candidate that is still in an earlier configuration, because it has missed the change.
+    In the configuration in which the barrier was written, enough other voters hold it to refuse a candidate
+    that lacks it. But a candidate that has missed a membership change counts its quorum in an older
+    configuration, where this node's vote could elect it. Demanding the barrier prevents that.
     """
     last = state.log.last
     return last if state.recovery is None else max(last, state.recovery.until)

@@ -70,7 +70,8 @@ class Builder:
     Attributes:
         key_count: The number of keys so far.
         data_bytes: The size of keys and values so far.
-        window_from: The number of the oldest idempotency key. Set it before `add_remembered`, unless it is 0.
+        window_from: Idempotency keys are numbered, and only the newest are kept. This is the number of the
+            oldest. Set it before `add_remembered`, unless it is 0.
     """
 
     def __init__(self, path: Path) -> None:
@@ -94,7 +95,8 @@ class Builder:
             fields[0::4] = keys
             fields[1::4] = values
             fields[2::4] = revisions
-            fields[3::4] = map(crc32, values, map(crc32, keys, revisions))  # `item_crc`
+            key_crcs = map(crc32, keys, revisions)  # `crc32` uses only the low 32 bits of its start value
+            fields[3::4] = map(crc32, values, key_crcs)  # the same as `item_crc`
             self._connection.execute(insert(len(keys)), fields)
             self.data_bytes += sum(map(len, keys)) + sum(map(len, values))
         self.key_count += len(rows)
@@ -104,9 +106,9 @@ class Builder:
 
     def change(self, changes: Mapping[bytes, Item | None]) -> None:
         """Apply changes to keys that may already exist. An item of None deletes the key."""
-        keys, size = write_items(self._connection, changes)
-        self.key_count += keys
-        self.data_bytes += size
+        added_keys, added_bytes = write_items(self._connection, changes)
+        self.key_count += added_keys
+        self.data_bytes += added_bytes
 
     def add_remembered(self, rows: Sequence[Remembered]) -> None:
         first = self.window_from + self._remembered_count
@@ -123,7 +125,7 @@ class Builder:
             format=new_format(),
         )
         write_meta(self._connection, meta)
-        self._connection.execute("COMMIT")
+        self._connection.execute("COMMIT")  # `create_tables` began the transaction
         self._connection.close()
 
     def close(self) -> None:

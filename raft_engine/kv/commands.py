@@ -201,8 +201,8 @@ def encode_put(key: bytes, value: bytes, condition: Condition | None = None, ide
     if len(value) > VALUE_BYTES_MAX:
         raise ValueError(f"the value has {len(value)} bytes; at most {VALUE_BYTES_MAX} are allowed")
     wire_condition = None if condition is None else _wire_condition(condition)
-    known_by = None if idempotency_key is None else _checked(idempotency_key)
-    return _encode((COMMAND_VERSION, known_by, ((PUT, key, value, wire_condition),)))
+    wire_idempotency_key = None if idempotency_key is None else _checked(idempotency_key)
+    return _encode((COMMAND_VERSION, wire_idempotency_key, ((PUT, key, value, wire_condition),)))
 
 
 def encode_delete(key: bytes, condition: Condition | None = None, idempotency_key: bytes | None = None) -> bytes:
@@ -268,7 +268,8 @@ def _wire_operation(operation: Operation) -> tuple[int, bytes, bytes, int | None
 
 
 def _wire_condition(condition: Condition) -> int:
-    if condition.absent == (condition.revision is not None):
+    has_revision = condition.revision is not None
+    if condition.absent == has_revision:  # both or neither
         raise ValueError("a condition needs either a revision or absent=True, but not both")
     if condition.revision is None:
         return ABSENT

@@ -3,8 +3,14 @@
 The database is opened only through APSW. Python's `sqlite3` is another copy of SQLite: that copy
 would not see the locks of APSW's copy, and would write pages without their checksum.
 
-A *frame* is a changed page in the write-ahead log. It is *held* while a long read keeps a checkpoint from
-moving it into the file (`write_ahead_log.py`). A *scrub* is a node's periodic read of all its data.
+Terms:
+
+- The *checksum VFS* is the SQLite extension that writes and verifies the checksums.
+- A database of *format 2* has page checksums, and one of *format 1* has none. A node converts format 1 in
+  the background (`conversion.py`). In both formats, each row also has a CRC of its own.
+- A *frame* is a changed page in the write-ahead log. It is *held* while a long read keeps a checkpoint from
+  moving it into the file (`write_ahead_log.py`).
+- A *scrub* is a node's periodic read of all its data.
 
 **Free pages.** SQLite shrinks the file by moving pages through the write-ahead log, which needs space.
 So a commit removes at most 1 MiB of free pages, and the others wait. The list of free pages has
@@ -12,21 +18,23 @@ checksums, and the check of the structure covers it. The content of a free page 
 no query or write uses it.
 
 **Gaps.** The checksum VFS leaves the following gaps, which were observed with APSW 3.55. `tests/kv` has
-a test for each gap.
+a test for each gap. Each item gives the gap, and then the store's defence.
 
-- At a start, SQLite drops the commits after an altered frame, although the file may have some of their
-  pages. If a commit was dropped, the starting node checks the whole database. It also checks that no
-  row is newer than the last applied entry.
+- At a start, SQLite drops every commit from a damaged frame on. A checkpoint may already have copied some of
+  their pages, so the file can mix two states. If a commit was dropped, the starting node therefore checks
+  the whole database, and that no row is newer than the last applied entry.
 - At a start, SQLite applies any intact write-ahead log, even that of another node. Each commit writes
   tags into page 1 that tie the log to its file (`kv/wal_owner.py`). A start and `inspect` check them.
 - Byte 20 of the header turns verification off. Every new connection and every checkpoint checks that
   `PRAGMA checksum_verification` is on.
 - A page of zeros has a valid checksum. SQLite refuses such a page in a tree, and the row's CRC catches
-  it inside a value. If a key of 480 bytes or more is not found, its two neighbouring rows are verified.
-- SQLite pads a page that is cut short with zeros, and the VFS does not verify a short read. The size of
-  the file is checked after each lookup that finds no key, after each list, and before each commit.
-- The checksum does not include the page's number. Every scan verifies the order and the number of the
-  keys.
+  it inside a value. But the index may keep the end of a key of 480 bytes or more on an overflow page, and zeros
+  there can make a lookup miss the key. So if such a key is not found, the rows before and after it are verified.
+- SQLite pads a page that is cut short with zeros, and the VFS does not verify a short read, so a truncated
+  file can make keys seem absent. The size of the file is checked after each lookup that finds no key, after
+  each listing of keys, and before each commit.
+- The checksum does not cover a page's position, so a misplaced page passes. Every scan therefore verifies
+  the order and the count of the keys.
 - SQLite reports a failed read (`EIO`) as corruption. The store tells the two apart by `errno`.
 - Loading the VFS makes it APSW's default. The store restores the previous default, and each connection
   names its VFS. The store also works with an application's `connection_hooks`.
@@ -42,10 +50,11 @@ a test for each gap.
   CRC, or the next scrub.
 - `state-<n>.db-shm`, the shared memory in which SQLite looks up held frames. It is rebuilt at each
   start. This is found by the next scrub.
-- Damage to a held frame that a client reads, but only if the path of the data directory is not UTF-8.
+- Damage to a held frame, if the path of the data directory is not UTF-8. Clients normally read held frames
+  through a VFS in Python that verifies them (`verifying_vfs.py`), but APSW cannot pass such a path to that VFS.
   This is found by the CRC of the row, or the check before the next checkpoint.
-- A page of zeros in the index, if the keys are longer than 1,000 bytes and a client lists them without
-  their values. This is found by the next scrub.
+- An overflow page of the index that holds only zeros, if a client lists keys without their values, so that
+  no row's CRC is verified. This affects keys longer than 1,000 bytes, and is found by the next scrub.
 - Any page of a file that still has format 1, unless it holds the row that is read. This is found by the
   conversion's check, or the next scrub.
 
@@ -88,10 +97,11 @@ BUSY_MS: Final = 10_000
 UNVERIFIED_VFS: Final = "unix"
 """A VFS name for `connect`. This VFS ignores the checksums of pages, and accepts a truncated file."""
 _CHECKSUM_VFS: Final = "cksmvfs"
+"""SQLite spells the name of the VFS without the "u" that the name of its extension has."""
 _CHECKSUM_BYTES: Final = 8
 _STATEMENTS_CACHED: Final = 256
-"""The size of the statement cache. Three statements have a separate form for each number of rows up
-to 64.
+"""The size of the statement cache. The statements that write, delete and measure rows (`tables.py`) have a separate
+form for each number of rows up to 64.
 """
 _DAMAGE_ERRORS: Final = (
     "SQLITE_CORRUPT",
@@ -140,7 +150,11 @@ def has_checksums() -> bool:
 
 
 def base_vfs() -> str:
-    """Return the name of the VFS that reads and writes the store's files."""
+    """Return the name of the VFS that reads and writes the store's files.
+
+    The fallback is the VFS that `UNVERIFIED_VFS` names. But `connect` skips the check of the file's size only if
+    its caller passes that name.
+    """
     return _CHECKSUM_VFS if has_checksums() else "unix"
 
 

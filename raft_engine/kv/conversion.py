@@ -1,7 +1,7 @@
 """Converts a database of format 1 into a new file with page checksums, while the store stays in use.
 
-A thread checks the structure of the old file, and then copies its verified rows in the order of
-their keys. The writing thread passes on each batch of changes (a *layer*) that it commits, and the
+A copying thread checks the structure of the old file, and then copies its verified rows in the order of
+their keys. The store's writing thread passes on each batch of changes (a *layer*) that it commits, and the
 changes to keys that are already copied are repeated in the new file. At the end the writing thread
 adds the last changes and compares the counts. Nothing uses the new file before it is durable and
 renamed, so a crash only leaves a file to delete.
@@ -91,8 +91,8 @@ class Converter:
         """Give up the attempt because of `error`. A later step tries again, unless the error is damage."""
         if isinstance(error, Damaged):
             self._damage.record_error(error)
-        is_reported = bool(self.obstacle)
-        if not is_reported:
+        was_postponed_before = bool(self.obstacle)
+        if not was_postponed_before:  # warn only once
             logger.warning("the conversion of the database is postponed: %s", error)
         self.obstacle = str(error)
         self.cancel()
@@ -129,7 +129,8 @@ class _Attempt:
     """One attempt to convert `source`. The writing thread calls its methods.
 
     Attributes:
-        copied: A future that is done when `finish` will no longer take long.
+        copied: A future that is done when the copying thread has ended, normally because it has copied
+            all keys or has failed.
 
     Raises:
         OSError, StorageFailed: The new file cannot be written. The methods raise the same errors.
@@ -159,7 +160,7 @@ class _Attempt:
         """Pass on changes that were committed to `source`.
 
         Raises:
-            SnapshotDeferred: Too many changes are waiting.
+            SnapshotDeferred: Too many changes are waiting. This error postpones any bulk work, not only a snapshot.
         """
         if changes and self._is_following:
             self._waiting.append(changes)

@@ -1,18 +1,19 @@
 """The SQLite file of the store: its transactions, checkpoints and reads.
 
-Every transaction changes all three `tables`, so the data always matches the applied log id. The
-write-ahead log is synced before each checkpoint and not at each commit (`synchronous=NORMAL`). A
-power failure may remove the newest transactions, but only as a whole, and the node's log still has
-their entries, because that log is purged only after `sync`. Each read verifies the CRC of its row.
-In format 2, a read also verifies every page that it passes, so that an absent key is verified too.
+Every transaction updates the keys, the remembered results and the applied log id together (`tables.py`),
+so the data always matches that log id. The write-ahead log is synced before each checkpoint and not at
+each commit (`synchronous=NORMAL`). A power failure may remove the newest transactions, but only as a
+whole, and the node's log still has their entries, because that log is purged only after `sync`. Each read
+verifies the CRC of its row. Unless the file has the older `UNCHECKED_FORMAT`, each page has a checksum as
+well. A read then verifies every page that it passes, so that an absent key is verified too.
 
 After a crash the file may be old, but it must never be torn. That rules out `synchronous=OFF`, and LMDB
 with `MDB_NOSYNC`. The store runs each checkpoint itself, because SQLite would not report a failed sync
 in an automatic one.
 
-A *checkpoint* moves the *frames* (changed pages) of the write-ahead log into the file. A *view* is a long
-read transaction, such as that of a backup. While a view is open, the frames of later commits cannot be
-moved. They are then *held*, and `write_ahead_log.py` verifies them.
+A *checkpoint* moves the *frames* (changed pages) of the write-ahead log into the file. A *view* (the class
+`Pinned`) is a long read transaction, such as that of a backup. While a view is open, the frames of later
+commits cannot be moved. They are then *held*, and `write_ahead_log.py` verifies them.
 
 Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; docs/internals/design.md.
 """
@@ -86,8 +87,8 @@ T = TypeVar("T")
 WRITER_CACHE_KIB: Final = 4 * 1024
 _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
-"""The page cache of a view. Each layer adds its new rows in order, so a scan uses one page of every
-layer at a time.
+"""The page cache of a view. Each commit adds its new rows in key order, so a scan by key alternates
+between pages from different commits. The cache has to hold one page for each of these commits.
 """
 _STEPS_PER_PAUSE: Final = 10_000
 """How many pages or instructions SQLite's check handles between two pauses. Each pause needs the GIL."""
@@ -166,37 +167,28 @@ class Database:
             self._descriptor = self._files.open(path, create=True)
             on_failure.callback(self._files.close, self._descriptor)
             self._writer = writer = on_failure.enter_context(closing(connect(path, WRITER_CACHE_KIB)))
-            has_tables = writer.execute("SELECT count(*) FROM sqlite_master").get
-            if not has_tables:
-                create_tables(writer)
-                write_meta(writer, Meta(format=new_format()))
-                writer.execute("COMMIT")
+            _create_if_empty(writer)
             self.meta = read_meta(writer, path)
             require_cluster(self.meta, cluster_id(), path)
             require_own_log(writer, self._files, self._descriptor, path)
-            writer.pragma("journal_mode", "WAL")
-            writer.pragma("synchronous", "NORMAL")
-            # SQLite's own checkpoints would ignore a failed sync. Without the limit, the file of
-            # the write-ahead log would not shrink, and its size would not show how much of it is in
-            # use.
-            writer.pragma("wal_autocheckpoint", 0)
-            writer.pragma("journal_size_limit", 0)
-            _busy, frames, _moved = writer.execute("PRAGMA wal_checkpoint(NOOP)").get  # only counts the frames
-            self._tag = tag_for_commits(writer, self._files, has_frames=frames > 0)
+            _configure_wal(writer)
+            kept_frames = _count_frames(writer)
+            self._tag = tag_for_commits(writer, self._files, has_frames=kept_frames > 0)
+            """The random number that ties the write-ahead log to this file (`wal_owner.py`)."""
             self._page_bytes: int = writer.pragma("page_size")
             self._checkpointed_bytes = 0
             """The size of the file after the last checkpoint, rounded up to whole pages."""
             self.wal = on_failure.enter_context(closing(WriteAheadLog(path, self._page_bytes, self._files)))
-            # SQLite counts only the frames that its recovery has accepted, so it has dropped any later commit.
-            has_dropped_commits = self.wal.has_commit_after(max(0, frames))
-            if has_dropped_commits:
+            # On opening, SQLite keeps the write-ahead log only up to its first invalid frame. A commit
+            # that follows the kept frames is lost.
+            if self.wal.has_commit_after(kept_frames):
                 self._check_recovered()
             self.free_pages = _free_pages(writer)
             self.vfs = VerifyingVfs(self._descriptor, self.wal, has_checksums=self.meta.format != UNCHECKED_FORMAT)
             on_failure.callback(self.vfs.unregister)
             self._reader = on_failure.enter_context(closing(Reader(self, _READER_CACHE_KIB)))
             self.list_reader = on_failure.enter_context(closing(Reader(self)))
-            self.shrink()
+            self.try_empty_wal()
             on_failure.pop_all()
 
     def _check_recovered(self) -> None:
@@ -223,7 +215,7 @@ class Database:
             return
         with suppress(RaftError):
             self.check_in_place()
-            if self.shrink():
+            if self.try_empty_wal():
                 self._writer.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)  # SQLite then removes its other files
         self._writer.close()
         self.vfs.unregister()
@@ -261,44 +253,67 @@ class Database:
         """
         with _translating("writing the state machine", self.path):
             writer = self._writer
-            old = self.meta
-            # Move no pages while frames are held. The file could not shrink anyway, and SQLite would
-            # move them during the commit, which comes after the check of the held frames below.
-            writer.autovacuum_pages(lambda *_: 0 if self.wal.held.size else vacuum_pages)
+            self._limit_vacuum(vacuum_pages)
             writer.execute("BEGIN IMMEDIATE")
-            added_keys, added_bytes = write_items(writer, changes)
-            window_from, window_to = window
-            if window_from != old.window_from:
-                writer.execute("DELETE FROM remembered WHERE number < ?", (window_from,))
-            write_remembered(writer, [numbered for numbered in remembered if numbered.number >= window_from])
-            cluster_id = ""
-            if old.format != UNCHECKED_FORMAT:
-                cluster_id = old.cluster_id or self._cluster_id()
-            meta = Meta(
-                applied=applied,
-                key_count=old.key_count + added_keys,
-                data_bytes=old.data_bytes + added_bytes,
-                window_from=window_from,
-                window_to=window_to,
-                format=old.format,
-                cluster_id=cluster_id,
-            )
-            write_meta(writer, meta)
+            meta = self._write_rows(changes, remembered, applied, window)
             write_tags(writer, self._tag, self._files, self._descriptor)
             self.wal.verify(self.wal.held)  # the statements have read held frames without a check
             self.check_last_page()
             writer.execute("COMMIT")
             self.free_pages = _free_pages(writer)
             self.meta = meta
-            is_large = self.wal.size() >= _REUSED_WAL_BYTES
-            if is_large:
-                write_gradually(self.wal.descriptor, is_urgent)
-            # Truncate a small write-ahead log, because an empty log cannot be altered, or be
-            # replayed by a program without the checksum VFS. A large log is not truncated, so that
-            # its blocks are reused.
-            self._checkpoint("PASSIVE" if is_large else "TRUNCATE")
+            self._checkpoint_after_commit(is_urgent)
 
-    def shrink(self) -> bool:
+    def _limit_vacuum(self, vacuum_pages: int) -> None:
+        """Let the next commit give back at most `vacuum_pages` free pages, and none while frames are held.
+
+        SQLite moves pages during COMMIT, after `write` has verified the held frames, so it could copy a
+        damaged frame unnoticed. The file cannot shrink while frames are held anyway.
+        """
+        self._writer.autovacuum_pages(lambda *_: 0 if self.wal.held.size else vacuum_pages)
+
+    def _write_rows(
+        self, changes: Mapping[bytes, Item | None], remembered: Sequence[Numbered], applied: LogId, window: tuple[int, int]
+    ) -> Meta:
+        """Update the tables in the open transaction, and return the new `Meta`. The arguments are those of `write`."""
+        writer = self._writer
+        old = self.meta
+        added_keys, added_bytes = write_items(writer, changes)
+        window_from, window_to = window
+        if window_from != old.window_from:
+            writer.execute("DELETE FROM remembered WHERE number < ?", (window_from,))
+        write_remembered(writer, [numbered for numbered in remembered if numbered.number >= window_from])
+        meta = Meta(
+            applied=applied,
+            key_count=old.key_count + added_keys,
+            data_bytes=old.data_bytes + added_bytes,
+            window_from=window_from,
+            window_to=window_to,
+            format=old.format,
+            cluster_id=self._cluster_id_to_record(),
+        )
+        write_meta(writer, meta)
+        return meta
+
+    def _cluster_id_to_record(self) -> str:
+        """Return the cluster id for the next commit. A file of the older format records none."""
+        if self.meta.format == UNCHECKED_FORMAT:
+            return ""
+        return self.meta.cluster_id or self._cluster_id()
+
+    def _checkpoint_after_commit(self, is_urgent: Callable[[], bool]) -> None:
+        """Move the commit into the file, and truncate the write-ahead log unless it is large.
+
+        An empty log is safer: it has no frames that could be damaged, or that another program could
+        replay without verifying the page checksums. A large log is kept so that its blocks are reused.
+        """
+        if self.wal.size() < _REUSED_WAL_BYTES:
+            self._checkpoint("TRUNCATE")
+            return
+        write_gradually(self.wal.descriptor, is_urgent)
+        self._checkpoint("PASSIVE")
+
+    def try_empty_wal(self) -> bool:
         """Move the write-ahead log into the file and truncate it, as far as readers allow. Return
         whether the file holds every commit.
         """
@@ -306,10 +321,10 @@ class Database:
             self.wal.verify(self.wal.held)
             return self._checkpoint("TRUNCATE")
 
-    def complete_file(self) -> bool:
-        """Do the same as `shrink`, but wait a moment for readers."""
+    def empty_wal_with_retries(self) -> bool:
+        """Do the same as `try_empty_wal`, but wait a moment for readers."""
         for _ in range(_CHECKPOINT_TRIES):
-            if self.shrink():
+            if self.try_empty_wal():
                 return True
             time.sleep(_CHECKPOINT_RETRY_S)
         return False
@@ -318,9 +333,9 @@ class Database:
         """Run a checkpoint that waits for no view, and return whether it has moved every frame."""
         if self.meta.format != UNCHECKED_FORMAT:
             require_checksums(self._writer, self.path)
-        # A read of a key that began before the commit would prevent the checkpoint. Taking the lock waits for that read.
         with self._reader.lock:
-            self._writer.set_busy_timeout(0)
+            pass  # wait for the current read of a key, which would block the checkpoint if it began before the commit
+        self._writer.set_busy_timeout(0)
         _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
         self._checkpointed_bytes = math.ceil(self.file_size() / self._page_bytes) * self._page_bytes
@@ -342,7 +357,7 @@ class Database:
         with disk_errors("syncing the state machine", self.path):
             self._files.fsync(self.wal.descriptor)
             self._files.fsync_dir(self.path.parent)
-            self.shrink()
+            self.try_empty_wal()
             self.check_in_place()
             return self.file_size()
 
@@ -673,12 +688,37 @@ class Pinned:
         nothing about the data.
         """
         with self._lock, _translating(doing, self._path):
+            self._raise_if_cancelled()
             try:
-                if not self._why_closed:
-                    yield
+                yield
             finally:
-                if self._why_closed:
-                    raise SnapshotDeferred(f"reading the key-value store was cancelled: {self._why_closed}")
+                self._raise_if_cancelled()
+
+    def _raise_if_cancelled(self) -> None:
+        if self._why_closed:
+            raise SnapshotDeferred(f"reading the key-value store was cancelled: {self._why_closed}")
+
+
+def _create_if_empty(writer: apsw.Connection) -> None:
+    has_tables = writer.execute("SELECT count(*) FROM sqlite_master").get
+    if not has_tables:
+        create_tables(writer)  # begins the transaction
+        write_meta(writer, Meta(format=new_format()))
+        writer.execute("COMMIT")
+
+
+def _configure_wal(writer: apsw.Connection) -> None:
+    writer.pragma("journal_mode", "WAL")
+    writer.pragma("synchronous", "NORMAL")
+    writer.pragma("wal_autocheckpoint", 0)  # SQLite's own checkpoints would ignore a failed sync
+    # Without this limit, the size of the write-ahead log's file would not show how much of it is in use.
+    writer.pragma("journal_size_limit", 0)
+
+
+def _count_frames(writer: apsw.Connection) -> int:
+    """Return the number of valid frames in the write-ahead log."""
+    _busy, frames, _moved = writer.execute("PRAGMA wal_checkpoint(NOOP)").get
+    return max(0, int(frames))  # SQLite reports -1 if it has no count
 
 
 def _free_pages(connection: apsw.Connection) -> int:

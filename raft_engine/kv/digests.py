@@ -36,6 +36,8 @@ UNASKED_S: Final = 30.0
 """How long a mark other than the newest waits for a request. A caller that compares two nodes may
 ask the second node after the first node has answered, which takes 8 s with a million keys. A longer
 time would cost more memory or disk for the changes meanwhile.
+
+A postponed mark that is still the newest after this time is computed, not dropped.
 """
 AWAITED_MAX: Final = 64
 """The most requests that are kept for entries which are not applied yet. Beyond this number the
@@ -49,11 +51,11 @@ class Digest:
     Hold the lock of `Digests` when you call any method except `work`.
     """
 
-    def __init__(self, view: View, findings: int, view_s: float) -> None:
+    def __init__(self, view: View, damage_count: int, view_s: float) -> None:
         self.log_id = view.last_applied
-        self.findings = findings
-        """How often damage had been found before this digest began. The digest says nothing about
-        later findings.
+        self.damage_count_at_start = damage_count
+        """How often damage had been found before this digest began. A digest that succeeds can refute
+        only that damage, and none that is found later.
         """
         self.took_s = view_s
         """The time spent on taking the view and on the computation, including the pauses for clients."""
@@ -61,20 +63,20 @@ class Digest:
         """The future of the SHA-256 in hexadecimal. The future is cancelled if the digest is abandoned."""
         self.parts: dict[str, str] = getattr(view, "parts", {})
         """The digest of each attribute of a replicated class. It is complete once `value` is set."""
-        self.is_waiting = True
-        """The computation has not started."""
-        self.is_asked = False
+        self.has_started = False
+        """Whether the thread has begun the computation."""
+        self.is_requested = False
         """Whether a caller has requested this digest."""
         self.is_postponed = False
         """Whether this digest waits for a request even while its mark is the newest (`Digests.postpone_next`)."""
-        self.since = time.monotonic()
-        """When the wait for a request began."""
+        self.created_at = time.monotonic()
+        """The time from which the wait for a request is counted."""
         self._steps: Generator[None, None, str] | None = digest_steps(view)
         self._outcome: str | Exception | None = None
         """The result of `work`, which runs without the lock. `settle` passes it on to `value`."""
 
     def work(self, go_on: Callable[[], bool]) -> None:
-        """Compute the digest, or a part of it, while `go_on` returns true."""
+        """Compute the digest, or a part of it, while `go_on` returns true. Each call is one *turn* of the thread."""
         steps = self._steps
         assert steps is not None, "a digest that is over has no turn"
         begun = time.monotonic()
@@ -112,7 +114,7 @@ class Digest:
         else:
             self.value.set_result(outcome)
 
-    def give_up(self) -> None:
+    def cancel(self) -> None:
         """Cancel the computation."""
         if not self.is_over and self.value.cancel():
             self.value.set_running_or_notify_cancel()  # wakes the waiting callers
@@ -131,12 +133,12 @@ class Digests:
         self._changed = Condition()
         self._marks: dict[LogIndex, Digest] = {}
         """Oldest first."""
-        self._asked: list[Digest] = []
+        self._requested: list[Digest] = []
         """Unfinished digests in the order of their requests."""
-        self._awaited: dict[LogIndex, None] = {}
+        self._requested_early: dict[LogIndex, None] = {}
         """The indexes that were requested before their marks were applied, as an ordered set."""
-        self._present: Digest | None = None
-        """The latest digest that `of_now` has begun."""
+        self._current: Digest | None = None
+        """The latest digest that `of_current_state` has begun."""
         self._working: Digest | None = None
         """The digest that the thread is computing."""
         self._thread: Thread | None = None
@@ -150,7 +152,7 @@ class Digests:
         """Cancel unfinished digests, and let the thread end."""
         with self._changed:
             self._is_closed = True
-            self._give_up_all()
+            self._abandon_all()
             self._changed.notify_all()
 
     def postpone_next(self) -> None:
@@ -163,7 +165,7 @@ class Digests:
 
         Args:
             view: The state at the mark.
-            value: Its digest, if that is known.
+            value: Its digest, or "" if that has to be computed.
             view_s: How long it took to take the view.
         """
         with self._changed:
@@ -176,9 +178,9 @@ class Digests:
                 newest.settle()
             while len(self._marks) > MARKS_MAX:
                 oldest = next(iter(self._marks))
-                self._give_up(self._marks.pop(oldest))
-            if newest.log_id.index in self._awaited:
-                del self._awaited[newest.log_id.index]
+                self._abandon(self._marks.pop(oldest))
+            if newest.log_id.index in self._requested_early:
+                del self._requested_early[newest.log_id.index]
                 self._ask(newest)
             self._wake()
         if self.on_mark is not None:
@@ -196,13 +198,13 @@ class Digests:
             if digest is not None:
                 self._ask(digest)
                 return digest
-            self._awaited[index] = None
-            if len(self._awaited) > AWAITED_MAX:
-                oldest = next(iter(self._awaited))
-                del self._awaited[oldest]
+            self._requested_early[index] = None
+            if len(self._requested_early) > AWAITED_MAX:
+                oldest = next(iter(self._requested_early))
+                del self._requested_early[oldest]
             return None
 
-    def of_now(self, last_applied: LogId, take_view: Callable[[], View], *, view_s: float = 0.0) -> Digest:
+    def of_current_state(self, last_applied: LogId, take_view: Callable[[], View], *, view_s: float = 0.0) -> Digest:
         """Request and return a digest of the current state.
 
         A finished digest is never reused, so that every request causes the data to be read. An unfinished
@@ -210,70 +212,74 @@ class Digests:
         number of callers cause at most two views.
         """
         with self._changed:
-            present = self._present
-            if present is None or not _can_be_shared(present, last_applied):
-                present = Digest(take_view(), self._damage.count, view_s)
-                self._present = present
-            self._ask(present)
-            return present
+            current = self._current
+            if current is None or not _can_be_shared(current, last_applied):
+                current = Digest(take_view(), self._damage.count, view_s)
+                self._current = current
+            self._ask(current)
+            return current
 
     # --- with the lock held -----------------------------------------------------------------------
 
     def _ask(self, digest: Digest) -> None:
-        if not digest.is_asked:
-            digest.is_asked = True
-            self._asked.append(digest)
+        if not digest.is_requested:
+            digest.is_requested = True
+            self._requested.append(digest)
             self._wake()
 
-    def _give_up(self, digest: Digest) -> None:
-        digest.give_up()
-        if digest is not self._working:  # the thread releases the view that it is reading
+    def _abandon(self, digest: Digest) -> None:
+        """Cancel a digest and release its view. If the thread is reading the view, `_end_turn` releases it."""
+        digest.cancel()
+        if digest is not self._working:
             digest.settle()
 
-    def _give_up_all(self) -> None:
-        for digest in (*self._asked, *self._marks.values()):
-            self._give_up(digest)
+    def _abandon_all(self) -> None:
+        for digest in (*self._requested, *self._marks.values()):
+            self._abandon(digest)
 
     def _wake(self) -> None:
         """Let the thread see new work. After `close`, that work is cancelled instead."""
         if self._is_closed:
-            self._give_up_all()
+            self._abandon_all()
         elif self._thread is None:
             self._thread = Thread(target=self._run, name="kv-digest", daemon=True)
             self._thread.start()
         else:
             self._changed.notify_all()
 
-    def _first(self) -> Digest | None:
+    def _most_urgent(self) -> Digest | None:
         """Return the most urgent digest, which is the first that was requested, or else that of the newest mark."""
-        self._asked = [digest for digest in self._asked if not digest.is_over]
-        if self._asked:
-            return self._asked[0]
+        self._requested = [digest for digest in self._requested if not digest.is_over]
+        if self._requested:
+            return self._requested[0]
         newest = self._newest()
         if newest is None or newest.is_over:
             return None
-        if newest.is_postponed and time.monotonic() < newest.since + self._unasked_s:
+        if newest.is_postponed and time.monotonic() < self._deadline(newest):
             return None
         return newest
 
     def _newest(self) -> Digest | None:
         return next(reversed(self._marks.values()), None)
 
-    def _drop_unasked(self) -> float | None:
-        """Drop the marks that were not requested in time. Return the delay until the next mark must
-        be dropped or computed, or None if no mark is waiting.
-        """
-        now = time.monotonic()
-        unasked = [digest for digest in self._marks.values() if not (digest.is_asked or digest.is_over)]
-        waits_s = []
-        for digest in unasked:
-            left_s = digest.since + self._unasked_s - now
-            if left_s <= 0 and digest is not self._newest():
+    def _unrequested_marks(self) -> list[Digest]:
+        """Return the unfinished digests of the marks that nobody has requested."""
+        return [digest for digest in self._marks.values() if not (digest.is_requested or digest.is_over)]
+
+    def _deadline(self, digest: Digest) -> float:
+        """Return when a mark stops waiting for a request. The newest is then computed, and any other is dropped."""
+        return digest.created_at + self._unasked_s
+
+    def _drop_expired_marks(self, now: float) -> None:
+        """Drop the marks that were not requested in time, except for the newest."""
+        for digest in self._unrequested_marks():
+            if self._deadline(digest) <= now and digest is not self._newest():
                 del self._marks[digest.log_id.index]
-                self._give_up(digest)
-            else:
-                waits_s.append(left_s)
-        return min(waits_s, default=None)
+                self._abandon(digest)
+
+    def _seconds_to_next_deadline(self, now: float) -> float | None:
+        """Return the time until a mark must be dropped or computed, or None if no mark waits for a request."""
+        return min((self._deadline(digest) - now for digest in self._unrequested_marks()), default=None)
 
     # --- the thread -------------------------------------------------------------------------------
 
@@ -285,13 +291,15 @@ class Digests:
         """Wait for the digest to compute next. Return None if nothing is left to do and the thread must end."""
         with self._changed:
             self._end_turn()
-            while (digest := self._first()) is None:
-                wait_s = self._drop_unasked()
+            while (digest := self._most_urgent()) is None:
+                now = time.monotonic()
+                self._drop_expired_marks(now)
+                wait_s = self._seconds_to_next_deadline(now)
                 if wait_s is None:
                     self._thread = None
                     return None
                 self._changed.wait(wait_s)
-            digest.is_waiting = False
+            digest.has_started = True
             self._working = digest
             return digest
 
@@ -308,8 +316,8 @@ class Digests:
     def _go_on(self) -> bool:
         """Return whether the digest that is being computed is still the most urgent one."""
         with self._changed:
-            return self._first() is self._working
+            return self._most_urgent() is self._working
 
 
 def _can_be_shared(digest: Digest, last_applied: LogId) -> bool:
-    return not digest.is_over and (digest.log_id == last_applied or digest.is_waiting)
+    return not digest.is_over and (digest.log_id == last_applied or not digest.has_started)

@@ -18,9 +18,10 @@ the list after its commit, so a read finds each change either in a layer or in t
 keeps the current layers, cache and database together in one `Contents` value, its attribute `now`.
 
 A snapshot or a digest reads a *view*, which is the state at one entry. Taking a view ends (*freezes*) the
-current layer. The thread opens the view right after it has committed that layer, and then continues. A
-*point* (a snapshot without data) makes the thread sync the database at that moment instead. A *mark* is
-an entry at which every node computes a digest (`digests.py`). `state_files.py` describes the directory.
+current layer. Right after the thread has committed that layer, it *pins* the view: it begins a read
+transaction for it, and then continues. A *point* (a snapshot without data) makes the thread sync the
+database at that moment instead. A *mark* is an entry at which every node computes a digest (`digests.py`).
+`state_files.py` describes the directory.
 """
 
 from __future__ import annotations
@@ -92,10 +93,10 @@ def blocks_read() -> int:
 
 
 class _CheckedFile(NamedTuple):
-    """A received file that may be installed. `digest` is "" if the check has not computed it."""
+    """A received file that may be installed. `digest` is None if the check has not computed it."""
 
     last_log_id: LogId
-    digest: str
+    digest: str | None
 
 
 class _Counts(NamedTuple):
@@ -115,7 +116,7 @@ class DiskStore(KeyValueStore, SendsFile):
         *,
         files: Files | None = None,
         write_after_s: float = WRITE_AFTER_S,
-        cluster_id: Callable[[], str] = str,
+        cluster_id: Callable[[], str] = lambda: "",
         converts: bool = False,
     ) -> None:
         """Open the store in the directory, or create an empty one.
@@ -206,12 +207,10 @@ class DiskStore(KeyValueStore, SendsFile):
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
         """Apply an entry that is not made of plain puts.
 
-        If the file is to be reserved at this mark (`reserved_file.py`), the reservation computes the mark's
-        digest, and nothing else is left to apply.
-
         A full layer is frozen even within a batch, because one batch may delete any number of keys.
         """
-        if self._reserved_file.is_wanted and entry.kind == EntryKind.BLANK and entry.data == MARK_DATA:
+        if self._reserved_file.is_wanted and _is_mark(entry):
+            # At a mark, the base class only starts a digest. The reserved file starts that digest instead.
             self._reserved_file.keep(self._hold_file_at(entry.log_id))
             return None
         result = super()._apply_other(entry, decoded)
@@ -223,8 +222,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """Let the writing thread fail when it reaches the newest layer."""
         failure = error if isinstance(error, RaftError) else Panicked(f"applying entries: {error!r}")
         self._writer.now.layers[0].failure = failure
-        self._writer.freeze(self.last_applied)
-        self._writer.wake()
+        self._freeze_and_wake(self.last_applied)
 
     def yield_to_writers(self, within_s: float, *, are_active: bool) -> None:
         """Wait until the applied entries are in the database, if clients write or the layers are nearly full.
@@ -254,7 +252,7 @@ class DiskStore(KeyValueStore, SendsFile):
             replacement = self._state_files.put_in_place(path)
             with self._gate:
                 with suppress(Damaged):
-                    self._writer.flush()  # also opens the waiting views
+                    self._writer.flush()  # also pins the waiting views
                 replaced = self._writer.now.database
                 has_failed = self._writer.failure is not None
                 self._writer.continue_from(replacement)
@@ -285,8 +283,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def make_durable(self) -> int:
         with self._gate:
             synced = self._writer.after_commit(Database.sync)
-            self._writer.freeze(self.last_applied)
-            self._writer.wake()
+            self._freeze_and_wake(self.last_applied)
         return synced.result()
 
     def hold_file(self) -> HeldDatabase:
@@ -305,21 +302,23 @@ class DiskStore(KeyValueStore, SendsFile):
             return self._hold_file_at(self.last_applied)
 
     def _hold_file_at(self, last_applied: LogId) -> HeldDatabase:
-        """Have the writing thread checkpoint the state at `last_applied` into the file, and open two views of it."""
+        """Have the writing thread checkpoint the state at `last_applied` into the file, and take two views of it."""
         self._reserved_file.release()  # its view would prevent the checkpoint
-        is_in_file = self._writer.after_commit(Database.complete_file)
-        for_digest = self._add_view(last_applied, checks_structure=True)
-        view = self._view(last_applied)  # last, because it freezes the layer to which the two lines above have added
+        # All three are queued on the same layer, so the thread handles them after the same commit.
+        checkpoint = self._writer.after_commit(Database.empty_wal_with_retries)
+        digest_view = self._queue_view(last_applied, checks_structure=True)  # is verified and hashed
+        sending_view = self._queue_view(last_applied)  # keeps the file unchanged while it is sent
+        self._freeze_and_wake(last_applied)
         held = HeldDatabase(
             database=self._writer.now.database,
-            view=view,
-            is_in_file=is_in_file,
+            view=sending_view,
+            is_in_file=checkpoint,
             files=self._state_files.files,
-            for_digest=for_digest,
+            for_digest=digest_view,
             mark=self._digests.mark,
             check=self.digest_view,
         )
-        self._views.add_held_file(held)
+        self._views.add_transfer_file(held)
         return held
 
     def reserve_file_at_next_mark(self) -> None:
@@ -341,17 +340,24 @@ class DiskStore(KeyValueStore, SendsFile):
     def accept_verified_file(self, path: Path, last_log_id: LogId) -> None:
         """Take the place of `check_file` for a file that its sender has checked, and whose pages have arrived intact."""
         check_identity(path, last_log_id, self._cluster_id())
-        self._checked = _CheckedFile(last_log_id, digest="")
+        self._checked = _CheckedFile(last_log_id, digest=None)
 
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
-        """Install a received file, and add a mark for its state, so that it can be compared with the sender's."""
+        """Install a received file. If this store has checked the file, add a mark for its state, so that
+        the state can be compared with the sender's.
+        """
         self._replace_by(path)
         checked = self._checked
-        if checked is None or checked.last_log_id != last_log_id:
-            return
+        # There is no such check if, for example, the file was received before a restart.
+        if checked is not None and checked.last_log_id == last_log_id:
+            self._mark_installed_state(last_log_id, checked.digest)
+
+    def _mark_installed_state(self, last_log_id: LogId, known_digest: str | None) -> None:
+        """Add a mark for a file that was just installed. The data is read only if its digest is unknown."""
         with self._gate:
-            if checked.digest:  # the check has computed it, so this view is never opened
-                self._digests.mark(DiskView(last_log_id, self.known_damage), checked.digest)
+            if known_digest:
+                unread_view = DiskView(last_log_id, self.known_damage)  # only tells the mark its entry
+                self._digests.mark(unread_view, known_digest)
             else:
                 self._digests.mark(self._view(last_log_id))
 
@@ -361,17 +367,19 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._view(last_applied, checks_structure=True)
 
     def check_stored(self) -> Digest:
-        """Begin to read the whole database, even if the writing thread has failed. Blocks.
+        """Start a digest of the whole database, and return it without waiting for its result.
+
+        This works even if the writing thread has failed. The call may wait for the disk.
 
         Raises:
-            Damaged: A start would not find the database.
+            Damaged: The database file or its write-ahead log was removed or replaced.
         """
         if self._writer.failure is None:
             return self.digest_view()
         self._writer.now.database.check_in_place()
         view = DiskView(self._writer.durable, self.known_damage, checks_structure=True)
         view.open(self._writer.now.database)
-        return self._digests.of_now(self._writer.durable, lambda: view)
+        return self._digests.of_current_state(self._writer.durable, lambda: view)
 
     @property
     def damage(self) -> str:
@@ -493,8 +501,11 @@ class DiskStore(KeyValueStore, SendsFile):
             contents = self._writer.now
             changes = _waiting_changes(contents, start, prefix)
             try:
-                with self.known_damage.recording(), open_span(contents.database, start, prefix, changes) as (written, span):
-                    if written <= applied:
+                with (
+                    self.known_damage.recording(),
+                    open_span(contents.database, start, prefix, changes) as (stored_upto, span),
+                ):
+                    if stored_upto <= applied:
                         return read(span)
             except Closed:
                 self._check_replaced(contents.database)
@@ -522,14 +533,14 @@ class DiskStore(KeyValueStore, SendsFile):
                 return _stored_counts(contents.database)
             changes = _waiting_changes(contents, start=b"", prefix=b"")
             try:
-                written, key_count, data_bytes = counts_after(contents.database, changes)
+                stored_upto, key_count, data_bytes = counts_after(contents.database, changes)
             except Closed:
                 self._check_replaced(contents.database)
                 continue
             except RaftError as error:
                 self.known_damage.record_error(error)
                 return _stored_counts(contents.database)
-            if written <= applied:
+            if stored_upto <= applied:
                 return _Counts(key_count, data_bytes)
 
     @property
@@ -554,7 +565,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def _find(self, key: bytes) -> Item | None:
         return self.get(key)
 
-    def _in_doubt(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
+    def _unconfirmed_operations(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
         """Return the operations whose conditions still have to be checked one by one.
 
         A condition that names a revision can be checked in the database if its key has no waiting change.
@@ -608,6 +619,7 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- views ------------------------------------------------------------------------------------
 
     def intact_view(self) -> tuple[View, LeftOut | None]:
+        """Copy the intact keys into a temporary database. Return a view of that copy, and what it lacks."""
         with suppress(Damaged, StorageFailed):  # after damage, the database has the entries before the entry that failed
             self.flush()
         path = self._writer.now.database.path
@@ -623,16 +635,20 @@ class DiskStore(KeyValueStore, SendsFile):
             self._state_files.remove(copy)  # the view keeps its file
 
     def spool_directory(self) -> Path | None:
-        return self._directory if self._views.hold_too_much(self._writer.now.database) else None
+        return self._directory if self._views.is_too_much_held_back(self._writer.now.database) else None
 
     def _view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
-        view = self._add_view(last_applied, checks_structure=checks_structure)
-        self._writer.freeze(last_applied)
-        self._writer.wake()
+        view = self._queue_view(last_applied, checks_structure=checks_structure)
+        self._freeze_and_wake(last_applied)
         return view
 
-    def _add_view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
-        """Return a view that is opened after the newest layer is committed. The caller must freeze
+    def _freeze_and_wake(self, last_applied: LogId) -> None:
+        """End the newest layer at `last_applied`, and let the writing thread commit it."""
+        self._writer.freeze(last_applied)
+        self._writer.wake()
+
+    def _queue_view(self, last_applied: LogId, *, checks_structure: bool = False) -> DiskView:
+        """Return a view that is pinned after the newest layer is committed. The caller must freeze
         that layer next.
         """
         self._writer.check_open()
@@ -641,6 +657,10 @@ class DiskStore(KeyValueStore, SendsFile):
         self._views.add(view)
         self._writer.now.layers[0].views.append(weakref.ref(view))
         return view
+
+
+def _is_mark(entry: Entry) -> bool:
+    return entry.kind == EntryKind.BLANK and entry.data == MARK_DATA
 
 
 def _stored_counts(database: Database) -> _Counts:

@@ -64,13 +64,17 @@ _PAGE_BYTES_MIN: Final = 512
 _LOCK_PAGE_AT: Final = 1024**3
 """SQLite never writes the page at this offset."""
 _COUNT_INTACT: Final = """
-    WITH RECURSIVE pages(at) AS (SELECT 0 WHERE ?3 UNION ALL SELECT at + ?2 FROM pages WHERE at + ?2 < ?3)
+    WITH RECURSIVE pages(at) AS (
+        SELECT 0 WHERE :whole_bytes > 0
+        UNION ALL SELECT at + :page_bytes FROM pages WHERE at + :page_bytes < :whole_bytes
+    )
     SELECT count(*) FROM pages
-    WHERE at = ?4 OR (verify_checksum(substr(?1, at + 1, ?2)) AND substr(?1, at + ?2 - 7, 8) != zeroblob(8))"""
-"""Counts the intact pages in the bytes ?1, which begin with ?3 bytes of whole pages of ?2 bytes each.
+    WHERE at = :lock_page_at
+        OR (verify_checksum(substr(:data, at + 1, :page_bytes)) AND substr(:data, at + :page_bytes - 7, 8) != zeroblob(8))"""
+"""Counts the intact pages in the first `whole_bytes` of `data`.
 
-`pages` lists the offsets of these pages. A page is intact if it is the lock page, at offset ?4, or if its checksum
-(its last 8 bytes) is valid and not all zeros. Without the last condition, a page of zeros would count as intact.
+`pages` lists the offsets of these pages. A page is intact if it is the lock page, or if its checksum (its last
+8 bytes) is valid and not all zeros. Without the last condition, a page of zeros would count as intact.
 """
 _SCHEMA: Final = (
     "SELECT CAST(type || name || tbl_name || coalesce(sql, '') AS BLOB) FROM sqlite_master "
@@ -86,12 +90,16 @@ class HeldDatabase:
     """A `HeldState` with the database file as it was when `view` was taken. Several threads may use
     the object.
 
+    The sender's check is a part of computing a digest. One pass over `for_digest` verifies the rows and
+    hashes them. If that view's `checks_structure` is still set at the end of the pass, the structure is verified
+    too, and only then is the file *checked*. Clearing the flag leaves the check to the receiver.
+
     Attributes:
         view: Keeps the file unchanged while it is sent.
         is_in_file: Whether the checkpoint before `view` was complete, so that the file has the whole state.
         for_digest: A second view of the same state, through which the sender verifies it.
-        mark: Begins to compute the digest of a view.
-        check: Begins a check of the whole database.
+        mark: Begins that pass over a view, and returns the digest that the pass will complete.
+        check: Begins the store's own search for damage. It is called only after the receiver has rejected the file.
     """
 
     database: Database
@@ -114,7 +122,10 @@ class HeldDatabase:
         self._copying: threading.Thread | None = None
 
     def size(self) -> int:
-        """Wait until the file can be read, and return its size. If the file lacks commits, a copy is made first."""
+        """Prepare the file for `read`, and return its size. This must be called first, and may take long.
+
+        It waits for the checkpoint. If the file still lacks commits then, the whole database is copied.
+        """
         with on_error(self.close):
             pinned = self.view.pinned
             if self.is_in_file.result():
@@ -125,7 +136,7 @@ class HeldDatabase:
         return self._size
 
     def begin_digest(self) -> None:
-        """Begin to verify and hash the state, unless that has begun."""
+        """Begin the pass that computes the digest and checks the file, unless it has begun."""
         with self._lock:
             if self._digest is None and self.for_digest.is_open:
                 self._digest = self.mark(self.for_digest)
@@ -144,22 +155,30 @@ class HeldDatabase:
         return has_succeeded and self.for_digest.checks_structure
 
     def read(self, offset: int, count: int) -> bytes:
-        """Return a part of the file, and begin the sender's check once enough has been sent.
-
-        While that check is worth waiting for, the last part is given out one byte at a time. This holds the end
-        back, but lets the receiver see progress.
-        """
-        reaches_end = offset + count >= self._size
-        if reaches_end:
-            may_send_end = self._wait_for_check()
-            is_last_byte = offset + 1 >= self._size
-            if not may_send_end and not is_last_byte:
-                count = 1
+        """Return a part of the file, and begin the digest once enough has been sent. The part may be shorter than `count`."""
+        count = self._count_to_send(offset, count)
         with self._lock:
-            check_begins_at = CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size
-            if offset + count >= check_begins_at:
+            if offset + count >= self._digest_begins_at():
                 self.begin_digest()
             return self._read_copy_or_live_file(offset, count)
+
+    def _count_to_send(self, offset: int, count: int) -> int:
+        """Return how many of the `count` bytes at `offset` to send. This may wait a moment for the sender's check.
+
+        While the transfer waits for that check, the last part of the file is sent one byte at a time. This holds the
+        end back, but lets the receiver see progress. The last byte is always sent, which bounds the wait.
+        """
+        reaches_end = offset + count >= self._size
+        if not reaches_end or self._await_check_or_give_up():
+            return count
+        is_last_byte = offset + 1 >= self._size
+        return count if is_last_byte else 1
+
+    def _digest_begins_at(self) -> int:
+        """Return after how many sent bytes the digest begins. The sender does not check a small file during the
+        transfer, so that file only gets a digest at the end.
+        """
+        return CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size
 
     def _read_copy_or_live_file(self, offset: int, count: int) -> bytes:
         """Return a part of the copy if there is one, and otherwise of the database file. The lock must be held."""
@@ -173,24 +192,27 @@ class HeldDatabase:
             raise StorageError(f"the database cannot be read: {error.strerror}", path=str(self.database.path)) from error
         return data
 
-    def _wait_for_check(self) -> bool:
-        """Wait a moment for the sender's check, or give it up. Return whether the end of the file may be sent."""
+    def _await_check_or_give_up(self) -> bool:
+        """Wait a moment for the sender's check, or give it up. Return whether there is nothing more to wait for."""
         digest = self._digest
         if digest is not None and digest.is_over:
             return True
         if self._is_check_worth_waiting_for():
             self._is_check_awaited = True
-        if digest is None or not self._is_check_awaited:
-            # Leave the check to the receiver. The sender completes only the digest.
-            self.for_digest.checks_structure = False
-            return True
-        finished = wait([digest.value], _WAIT_S).done
-        return digest.value in finished
+        if digest is not None and self._is_check_awaited:
+            return digest.value in wait([digest.value], _WAIT_S).done
+        self._leave_check_to_receiver()
+        return True
+
+    def _leave_check_to_receiver(self) -> None:
+        """Let the sender complete only the digest. The file then does not count as checked."""
+        self.for_digest.checks_structure = False
 
     def _is_check_worth_waiting_for(self) -> bool:
         """Return whether the sender's check will end sooner than a check by the receiver would.
 
-        That is expected if it is half done, and pauses for clients for less time than it works (a factor below 1).
+        While clients are served, the check pauses after each step for `DEMAND.factor` times the step's duration. The
+        receiver would start from the beginning, so waiting pays if the check is half done and works more than it pauses.
         """
         view = self.for_digest
         return view.checks_structure and view.share_read >= _WORTH_WAITING_SHARE and DEMAND.factor < 1
@@ -201,10 +223,11 @@ class HeldDatabase:
         with suppress(RaftError):  # the store is closed or has failed
             self.check()
 
-    def let_go(self) -> None:
+    def switch_to_copy(self) -> None:
         """Begin to copy the file, and release the view afterwards. Called by the writing thread."""
         with self._lock:
-            if self._copying is None and self._size and self.view.is_open:
+            is_prepared = self._size > 0
+            if self._copying is None and is_prepared and self.view.is_open:
                 self._copying = threading.Thread(target=self._copy_aside, name="kv-copy", daemon=True)
                 self._copying.start()
 
@@ -306,9 +329,14 @@ class ArrivingPages:
         if not self._page_bytes:
             self._page_bytes = max(int.from_bytes(data[_PAGE_SIZE_AT]), _PAGE_BYTES_MIN)
         whole_bytes = len(data) - len(data) % self._page_bytes
-        lock_page_at = _LOCK_PAGE_AT - self._verified_bytes
+        parameters: dict[str, bytes | int] = {
+            "data": data,
+            "page_bytes": self._page_bytes,
+            "whole_bytes": whole_bytes,
+            "lock_page_at": _LOCK_PAGE_AT - self._verified_bytes,
+        }
         with closing(apsw.Connection(":memory:")) as connection:
-            intact_pages = connection.execute(_COUNT_INTACT, (data, self._page_bytes, whole_bytes, lock_page_at)).get
+            intact_pages = connection.execute(_COUNT_INTACT, parameters).get
         self._is_doubtful = intact_pages * self._page_bytes != whole_bytes
         self._verified_bytes += whole_bytes
         self._partial_page = data[whole_bytes:]
@@ -359,6 +387,7 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
 
 def _schema(connection: apsw.Connection) -> list[str]:
     """Return the definitions of the tables and indexes without any white space, for a comparison."""
+    # A row is a tuple of bytes, so `str` shows each line break as a backslash and an "n", which `split` would keep.
     return ["".join(str(row).replace("\\n", "").split()) for row in connection.execute(_SCHEMA)]
 
 

@@ -1,7 +1,7 @@
-"""Inspect the state machine's directory of a node, and the commands in its log. Writes nothing, and
+"""Inspect the state machine's directory of a node, and the commands in its Raft log. Writes nothing, and
 works while the node runs.
 
-Source: as `storage/inspect/report.py`, which inspects the rest of the data directory.
+`storage/inspect/report.py` inspects the rest of the data directory.
 """
 
 from __future__ import annotations
@@ -88,8 +88,10 @@ def _condition(condition: int | None) -> str | None:
 
 @contextmanager
 def opened_view(path: Path, *, verify: bool = True) -> Iterator[Pinned]:
-    """Yield a view of a database, without changing any file. `verify` has the same meaning as in
-    `Pinned`.
+    """Yield a view of a database, without changing any file.
+
+    Args:
+        verify: False ignores the checksums of pages, so that the intact rows of a damaged page can be read.
 
     Raises:
         StorageError: The database is damaged, or a later version wrote it.

@@ -6,9 +6,12 @@ The thread writes each frozen layer in one transaction, together with that log i
 every 2 s, or after 6 MiB. An idle store commits an empty layer every second, so that the work that
 follows each commit still runs.
 
-The size of the waiting layers is limited. When the thread falls behind, each `apply` waits for as
-long as the previous batch takes to write, which slows callers down evenly. If 18 MiB are waiting,
-`apply` waits until a layer is written.
+The size of the waiting layers is limited. When the thread falls behind, each `apply` pauses, which
+slows callers down evenly. The pause is the time that the thread needs to write the changes of the
+previous `apply`. If 18 MiB are waiting, `apply` waits until a layer is written.
+
+In a large store, nearly every random put changes a page of its own, unless the layer is large too.
+So such a store multiplies the 2 s and these sizes by a factor, its *scale* (`_scale_for`).
 
 A commit passes through the write-ahead log, and so needs free space even if it only deletes keys. On
 a nearly full disk the layers are therefore smaller. The pages that a deletion frees are returned to
@@ -58,12 +61,8 @@ writing thread has then fallen behind.
 WAITING_BYTES_MAX: Final = 3 * LAYER_BYTES
 WAITING_LAYERS_MAX: Final = 16
 KEYS_PER_GROWTH: Final = 250_000
-GROWTH_MAX: Final = 4
-"""The upper limit of the *growth*, the factor by which a large store multiplies the time and the sizes above.
-
-In a large store, nearly every random put changes a page of its own, unless the layer is large too.
-So the growth is the number of keys divided by `KEYS_PER_GROWTH`, and at least 1.
-"""
+"""The scale of a store is its number of keys divided by this number, between 1 and `SCALE_MAX`."""
+SCALE_MAX: Final = 4
 SPACE_PER_CHANGE_BYTES: Final = 32 * 1024
 """The free space that a commit should have for each changed key or moved page. A change rewrites up
 to about four pages, and the last entry of a layer may double the number of changes.
@@ -88,6 +87,7 @@ class Layer:
         self.items: dict[bytes, Item | None] = {}
         """The changed items by key. None means that the key was deleted."""
         self.remembered: dict[bytes, Numbered] = {}
+        """The results of the commands that have an idempotency key, by that key."""
         self.size_bytes = 0
         self.applied: LogId | None = None
         """The last entry of the layer. It is set when the layer is frozen, like `window`."""
@@ -117,7 +117,11 @@ class Contents(msgspec.Struct, frozen=True):
 class Store(Protocol):
     """What the writer uses of its store. It sets `changes_max` and `verifies_absence`, and reads the rest.
 
-    `changes_max` is the number of changed keys or moved pages for which one commit has enough free space.
+    Attributes:
+        window_from: The number of the oldest idempotency key that is remembered.
+        window_to: The number that the next idempotency key gets.
+        changes_max: The number of changed keys or moved pages for which one commit has enough free space.
+        verifies_absence: Whether the database has page checksums, without which damage can hide a key.
     """
 
     last_applied: LogId
@@ -144,7 +148,9 @@ class LayerWriter:
         failure: The error that has ended the thread.
         is_idle: Whether the thread has nothing to write, and must be woken after a change.
         write_s_per_byte: The writing speed, measured with the last large layer.
-        held_by_others_s: For how long checkpoints have failed although none of the store's own views was open.
+        held_by_others_s: For how long an *outside reader* has prevented checkpoints, or at most 0 if none
+            does. That is any reader other than the store's own views, such as `raft-engine inspect`.
+            The store raises the alarm `wal_held` from this value.
     """
 
     def __init__(
@@ -169,11 +175,8 @@ class LayerWriter:
         self._on_failure: Callable[[RaftError], None] | None = None
         self._is_urgent = False
         """Whether a caller waits for the newest layer, so that it is written without collecting more changes."""
-        self._not_held_by_others_at = time.monotonic()
-        """When a checkpoint last succeeded, or had one of the store's own views in its way.
-
-        A checkpoint that has failed since then was prevented by some other reader.
-        """
+        self._last_unblocked_at = time.monotonic()
+        """When the thread last finished a layer without finding an outside reader in its way."""
         self.is_closed = False
         self.is_idle = False
         self.write_s_per_byte = 0.0
@@ -183,15 +186,15 @@ class LayerWriter:
 
     # --- calls that need no lock ------------------------------------------------------------------
 
-    def is_beyond(self, size_bytes: int) -> bool:
-        """Return whether the layers are too many, or exceed this size. A large store scales it up (`GROWTH_MAX`)."""
+    def is_beyond(self, unscaled_bytes: int) -> bool:
+        """Return whether the waiting layers exceed this size times the store's scale, or are too many."""
         layers = self.now.layers
         waiting_bytes = self._frozen_bytes + layers[0].size_bytes
-        return waiting_bytes > self._growth * size_bytes or len(layers) > WAITING_LAYERS_MAX
+        return waiting_bytes > self._scale * unscaled_bytes or len(layers) > WAITING_LAYERS_MAX
 
     def is_full(self, layer: Layer) -> bool:
         """Return whether the layer should be written at once."""
-        return layer.size_bytes > self._growth * LAYER_BYTES or len(layer.items) >= self._store.changes_max
+        return layer.size_bytes > self._scale * LAYER_BYTES or len(layer.items) >= self._store.changes_max
 
     def check_open(self) -> None:
         if self.is_closed:
@@ -210,7 +213,7 @@ class LayerWriter:
         """The size of all layers but the newest."""
         self.now = Contents((Layer(),), database, ReadCache())
         self.durable = database.meta.applied
-        self._growth = _growth(database.meta.key_count)
+        self._scale = _scale_for(database.meta.key_count)
 
     def freeze(self, applied: LogId) -> None:
         """End the newest layer with the entry `applied`, and begin a new layer."""
@@ -283,7 +286,8 @@ class LayerWriter:
         With `only_if_nearly_full`, do so only if the layers approach the size at which `apply` is slowed down.
         """
         with self._gate:
-            if only_if_nearly_full and not self.is_beyond((LAYER_BYTES + SLOWING_BYTES) // 2):
+            nearly_slowing_bytes = (LAYER_BYTES + SLOWING_BYTES) // 2
+            if only_if_nearly_full and not self.is_beyond(nearly_slowing_bytes):
                 return
             wanted = self._store.last_applied
             self._is_urgent = True
@@ -365,7 +369,7 @@ class LayerWriter:
     def _collect(self) -> None:
         """Let the newest layer collect changes for one period of `write_after_s`, unless it is due earlier.
 
-        A large store collects for up to `_growth` periods, as long as each period fills half a layer.
+        A large store collects for up to `_scale` periods, as long as each period fills half a layer.
         """
         begun = time.monotonic()
         layer = self.now.layers[0]
@@ -383,8 +387,11 @@ class LayerWriter:
         """Return whether the layer must stop collecting changes, even if its period is not over."""
         return self._has_frozen_layer() or self._is_urgent or self.is_closed or self.is_full(layer)
 
-    def _deserves_another_period(self, layer: Layer, periods_over: int) -> bool:
-        return periods_over < self._growth and layer.size_bytes > periods_over * LAYER_BYTES // 2
+    def _deserves_another_period(self, layer: Layer, periods_elapsed: int) -> bool:
+        """Return whether the scale allows a further period, and the layer has grown by half a layer per period."""
+        if periods_elapsed >= self._scale:
+            return False
+        return layer.size_bytes > periods_elapsed * LAYER_BYTES // 2
 
     def _commit(self, layer: Layer) -> None:
         """Write a layer, and do all the work that waits for its commit."""
@@ -395,26 +402,27 @@ class LayerWriter:
             raise layer.failure
         begun = time.monotonic()
         free_pages_before = database.free_pages
-        self._check_disk(database)
+        if self._state_files.is_parent_in_place():  # the loss of a whole data directory has its own error and advice
+            database.check_in_place()
+            self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
         vacuum_pages = self._pages_to_vacuum()
         self._write_and_checkpoint(database, layer, applied, vacuum_pages)
-        is_disk_nearly_full = self._store.changes_max * SPACE_PER_CHANGE_BYTES < BULK_RESERVE_BYTES
-        self._views.limit(database, is_disk_nearly_full=is_disk_nearly_full)
+        self._views.limit(database, is_disk_nearly_full=self._is_disk_nearly_full())
         _serve_waiters(layer, database)
         self._advance_conversion(layer, database)
         self._record_speed(layer, begun)
-        # Do not vacuum while a deletion goes on, because the pages that a vacuum would move may be the next to be freed.
+        # A vacuum is useless in two cases. During a deletion, the pages that it moves may be the next to
+        # be freed. And an open view keeps its commits in the write-ahead log, so that the file cannot shrink.
         is_deleting = database.free_pages > free_pages_before
-        if vacuum_pages and not is_deleting and not layer.views:
+        has_new_views = bool(layer.views)
+        if vacuum_pages and not is_deleting and not has_new_views:
             self._vacuum(database, applied, layer.window, vacuum_pages)
         self._drop_written(layer, applied, database)
 
-    def _check_disk(self, database: Database) -> None:
-        """Check that the database file is in place, and set the store's `changes_max` from the free space."""
-        if not self._state_files.is_parent_in_place():
-            return  # the loss of a whole data directory has its own error and advice
-        database.check_in_place()
-        self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
+    def _is_disk_nearly_full(self) -> bool:
+        """Return whether less than the reserve was free when `changes_max` was computed from the free space."""
+        estimated_free_bytes = self._store.changes_max * SPACE_PER_CHANGE_BYTES
+        return estimated_free_bytes < BULK_RESERVE_BYTES
 
     def _pages_to_vacuum(self) -> int:
         """Return how many pages one commit may move in order to shrink the file.
@@ -432,14 +440,14 @@ class LayerWriter:
         """Remove the oldest layer, whose changes are in the database now."""
         with self._gate:
             self.durable = applied
-            self._growth = _growth(database.meta.key_count)
+            self._scale = _scale_for(database.meta.key_count)
             self._frozen_bytes -= layer.size_bytes
             cache = ReadCache() if layer.items else self.now.cache
             self.now = msgspec.structs.replace(self.now, layers=self.now.layers[:-1], cache=cache)
             self._changed.notify_all()
 
     def _write_and_checkpoint(self, database: Database, layer: Layer, applied: LogId, vacuum_pages: int) -> None:
-        """Write a layer, or retry the checkpoint if it is empty. Then update `held_by_others_s`."""
+        """Write a layer, or retry the checkpoint if the layer is empty."""
         begun = time.monotonic()
         has_views = bool(self._views.listed())
         has_changes = bool(layer.items or layer.remembered) or applied != self.durable
@@ -448,11 +456,15 @@ class LayerWriter:
                 layer.items, list(layer.remembered.values()), applied, layer.window, vacuum_pages, self._must_hurry
             )
         elif database.wal.size() and not has_views:
-            database.shrink()
-        is_held_by_others = not has_views and database.wal.held.size > 0
-        if not is_held_by_others:
-            self._not_held_by_others_at = time.monotonic()
-        self.held_by_others_s = begun - self._not_held_by_others_at
+            database.try_empty_wal()
+        self._time_outside_reader(database, begun, had_own_views=has_views)
+
+    def _time_outside_reader(self, database: Database, begun: float, *, had_own_views: bool) -> None:
+        """Update `held_by_others_s` after the write that started at `begun`."""
+        is_checkpoint_complete = database.wal.held.size == 0
+        if is_checkpoint_complete or had_own_views:
+            self._last_unblocked_at = time.monotonic()  # this is after `begun`, so the result is at most 0
+        self.held_by_others_s = begun - self._last_unblocked_at
 
     def _must_hurry(self) -> bool:
         """Return whether a pause of the thread would delay a stop or the applying of entries."""
@@ -518,9 +530,9 @@ def _serve_waiters(layer: Layer, database: Database) -> None:
         open_view(reference, database)
 
 
-def _growth(key_count: int) -> int:
-    """Return the factor by which a store of this size multiplies a layer's time and sizes (see `GROWTH_MAX`)."""
-    return min(max(1, round(key_count / KEYS_PER_GROWTH)), GROWTH_MAX)
+def _scale_for(key_count: int) -> int:
+    """Return the factor by which a store of this size multiplies a layer's time and sizes."""
+    return min(max(1, round(key_count / KEYS_PER_GROWTH)), SCALE_MAX)
 
 
 def changes_that_fit(free_bytes: int) -> int:

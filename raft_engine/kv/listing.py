@@ -1,7 +1,8 @@
 """List keys in order at one moment, without blocking writers or reads of single keys.
 
 Changes that are not in the database yet are merged with its rows, which are read in one transaction
-on a separate connection.
+on a separate connection. A long page is read in blocks of rows, for which the compiled build has an
+optional C extension (`extension.py`).
 Source: sqlite.org/isolation.html.
 """
 
@@ -25,6 +26,8 @@ from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
 _BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+_LONG_PAGE_ROWS: Final = 2 * BLOCK_ROWS_MAX
+"""The smallest page that is read in blocks. For a shorter page, much of a block might be read in vain."""
 _ARRAY_32: Final = b"\xdd"
 """The first byte of an array in msgpack whose length follows in four bytes."""
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
@@ -55,7 +58,7 @@ class Span(msgspec.Struct, frozen=True):
         no more rows.
         """
         rows: Iterator[Row]
-        is_long_page = limit >= 2 * BLOCK_ROWS_MAX
+        is_long_page = limit >= _LONG_PAGE_ROWS
         if is_long_page and library_path() is not None:  # the extension reads a block with only one wait for the GIL
             blocks = read_blocks(self.connection, self.path, self.start, self.end)
             rows = chain.from_iterable(map(Block.rows, blocks))
@@ -79,7 +82,7 @@ class Span(msgspec.Struct, frozen=True):
         The page consists of whole blocks, and ends before the first block that reaches a changed key. If no
         block qualifies, the result is that of `rows`.
         """
-        if limit < 2 * BLOCK_ROWS_MAX:
+        if limit < _LONG_PAGE_ROWS:
             return self.rows(limit)
         first_change = min(self.changes, default=self.end)
         parts: list[memoryview] = []
@@ -126,8 +129,8 @@ class Span(msgspec.Struct, frozen=True):
     def _stored_keys(self, limit: int) -> list[bytes]:
         """Return the first keys in the database.
 
-        SQLite joins the keys into one value, because each returned row would have to wait for the
-        GIL.
+        SQLite joins the keys into one value, with newlines between them, because each returned row
+        would have to wait for the GIL.
         """
         bounds = (self.start, self.end, limit)
         count, key_bytes, joined = self.connection.execute(_JOINED_KEYS, bounds).get
@@ -158,7 +161,7 @@ def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[tuple[i
     """Return by how many keys and bytes `changes` enlarge the database, which may already contain some of them.
 
     Args:
-        stored_sizes: The result of `_stored_sizes` for the changed keys.
+        stored_sizes: Pairs of a number of keys and their bytes, from `_stored_sizes` for the changed keys.
     """
     new_sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
     old_keys = sum(count for count, _ in stored_sizes)

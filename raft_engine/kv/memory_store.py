@@ -53,7 +53,8 @@ class MemoryStore(KeyValueStore):
             self._remembered_in_order = deque(state.remembered)
             self._overlays = Overlays()
             self.last_applied = last_log_id
-            self._data_bytes = sum(map(len, state.keys)) + sum(len(item[0]) for item in state.items.values() if item)
+            value_bytes = sum(len(value) for value, _revision in filter(None, state.items.values()))
+            self._data_bytes = sum(map(len, state.keys)) + value_bytes
 
     def close(self) -> None:
         """Stop the threads that compute digests."""
@@ -82,8 +83,10 @@ class MemoryStore(KeyValueStore):
         with self._gate:
             candidates = self._keys.following(prefix if from_prefix else after, inclusive=from_prefix)
             keys = list(islice(takewhile(lambda key: key.startswith(prefix), candidates), limit + 1))
-            items = [(key, *item) for key in keys[:limit] if (item := self._items[key])]
-        return items, keys[limit - 1] if len(keys) > limit else None
+            page = keys[:limit]
+            rows = [(key, *item) for key in page if (item := self._items[key])]
+        next_after = page[-1] if len(keys) > limit else None
+        return rows, next_after
 
     @property
     def key_count(self) -> int:
@@ -117,7 +120,8 @@ class MemoryStore(KeyValueStore):
             self._note_change(key, item)
             if item is None:
                 gone.append(key)
-        # This is atomic. Keys and values are plain bytes, so no other thread runs in between.
+        # `get` takes no lock, and must see all changes at once. So deleted keys first become None in the same
+        # `update`. That call is atomic: keys and values are plain bytes, so no other thread runs in between.
         self._items.update(changes)
         for key in gone:
             del self._items[key]

@@ -1,10 +1,14 @@
 """Keeps the open views of the key-value store on disk from filling that disk.
 
-While a view is open, later commits stay in the write-ahead log. When that log grows large, transfers
-continue from a copy. When the disk is about to be full, the views are cancelled.
+A *view* reads the store as it was at one moment, for a backup, a digest or a snapshot transfer. While one
+is open, SQLite cannot move the pages of later commits from the write-ahead log into the database file.
+Those pages are *held back* (`database.wal.held`), and the write-ahead log grows. There are two remedies:
 
-Two things are called *held*. A held frame is a page in the write-ahead log that a reader keeps from being
-moved into the database file. A held file is that database file, kept unchanged for a transfer.
+- A transfer may send the database file itself, which its view keeps unchanged (a *transfer file*,
+  `HeldDatabase`). If too much is held back, the transfer switches to a copy of that file and closes its view.
+- If the disk is about to be full, all views are cancelled.
+
+The *reserved file* is the database file, kept unchanged for a transfer that is expected (`reserved_file`).
 """
 
 from __future__ import annotations
@@ -22,8 +26,8 @@ from raft_engine.kv.reserved_file import ReservedFile
 from raft_engine.kv.state_files import StateFiles
 
 HELD_BACK_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Open views keep commits in the write-ahead log. When that log reaches this size, the views should
-be released. On a disk with little space, the limit is lower.
+"""Open views keep commits in the write-ahead log. When they exceed this size, transfers switch
+to a copy. On a disk with little space, the limit is lower.
 """
 HELD_BACK_BYTES_MIN: Final = 4 * 1024 * 1024
 """The write-ahead log may reach this size on any disk, however little space is free."""
@@ -32,10 +36,10 @@ logger = logging.getLogger("raft_engine.kv")
 
 
 class OpenViews:
-    """The views and held files of a store. They are referenced weakly, so an abandoned view closes itself.
+    """The views and transfer files of a store. They are referenced weakly, so an abandoned view closes itself.
 
     Args:
-        gate: The store's lock. `add` and `add_held_file` are called with it held.
+        gate: The store's lock. The caller of `add` or `add_transfer_file` must have taken it.
     """
 
     def __init__(self, gate: threading.Lock, state_files: StateFiles, reserved_file: ReservedFile) -> None:
@@ -43,14 +47,14 @@ class OpenViews:
         self._state_files = state_files
         self._reserved_file = reserved_file
         self._views: weakref.WeakSet[DiskView] = weakref.WeakSet()
-        self._held_files: list[weakref.ref[HeldDatabase]] = []
+        self._transfer_files: list[weakref.ref[HeldDatabase]] = []
 
     def add(self, view: DiskView) -> None:
         self._views = weakref.WeakSet([*self._views, view])  # a new set, because `count` takes no lock
 
-    def add_held_file(self, held: HeldDatabase) -> None:
-        alive = [reference for reference in self._held_files if reference() is not None]
-        self._held_files = [*alive, weakref.ref(held)]
+    def add_transfer_file(self, transfer_file: HeldDatabase) -> None:
+        alive = [reference for reference in self._transfer_files if reference() is not None]
+        self._transfer_files = [*alive, weakref.ref(transfer_file)]
 
     def count(self) -> int:
         return sum(view.is_open for view in self._views)
@@ -60,46 +64,49 @@ class OpenViews:
         with self._gate:
             return [view for view in self._views if view.is_open]
 
-    def hold_too_much(self, database: Database) -> bool:
-        """Return whether the readers of views should continue from a copy."""
+    def is_too_much_held_back(self, database: Database) -> bool:
+        """Return whether the pages that are held back exceed a quarter of the spare disk space.
+
+        That limit is kept between `HELD_BACK_BYTES_MIN` and `HELD_BACK_BYTES_MAX`.
+        """
         spare_bytes = self._state_files.free_bytes() - BULK_RESERVE_BYTES
         allowed_bytes = min(max(spare_bytes // 4, HELD_BACK_BYTES_MIN), HELD_BACK_BYTES_MAX)
         return database.wal.held.size > allowed_bytes
 
     def limit(self, database: Database, *, is_disk_nearly_full: bool) -> None:
-        """Release views before the write-ahead log, or the checkpoint that follows, fills the disk.
+        """Keep the write-ahead log, and the checkpoint that follows, from filling the disk.
 
         The writing thread calls this method after each commit. There are three cases:
 
-        - No frames are held. The log may still take up space, so it is truncated if the disk is nearly full.
-        - The disk may lack the space for a checkpoint of the held frames. The views are cancelled, unless
-          they hold very little, and a checkpoint is run at once.
-        - There is space, but the log has grown too large. Each transfer continues from a copy of its held file.
+        - Nothing is held back. The log may still take up space, so it is truncated if the disk is nearly full.
+        - The disk may lack the space for a checkpoint of what is held back. The views are cancelled, unless
+          they hold back very little, and a checkpoint is run at once.
+        - There is space, but too much is held back. Each transfer switches to a copy of its file.
         """
         self._reserved_file.expire()
-        held_bytes = database.wal.held.size
-        if not held_bytes:
+        held_back_bytes = database.wal.held.size
+        if not held_back_bytes:
             if is_disk_nearly_full and database.wal.size():
                 _shrink_between_listings(database)
             return
         free_bytes = self._state_files.free_bytes()
-        if free_bytes < held_bytes + BULK_RESERVE_BYTES:
-            if held_bytes > HELD_BACK_BYTES_MIN:
-                self._revoke_all(held_bytes, free_bytes)
+        if free_bytes < held_back_bytes + BULK_RESERVE_BYTES:
+            if held_back_bytes > HELD_BACK_BYTES_MIN:
+                self._cancel_views(held_back_bytes, free_bytes)
             _shrink_between_listings(database)
-        elif self._held_files and self.hold_too_much(database):
-            self._let_go_of_held_files()
+        elif self._transfer_files and self.is_too_much_held_back(database):
+            self._switch_transfers_to_copies()
 
-    def _let_go_of_held_files(self) -> None:
-        """Release the reserved file, and let each transfer continue from a copy."""
+    def _switch_transfers_to_copies(self) -> None:
+        """Give up the reserved file, and let each transfer switch to a copy of its file."""
         self._reserved_file.release()
-        held_files = [reference() for reference in self._held_files]
-        for held_file in held_files:
-            if held_file is not None:
-                held_file.let_go()
+        transfer_files = [reference() for reference in self._transfer_files]
+        for transfer_file in transfer_files:
+            if transfer_file is not None:
+                transfer_file.switch_to_copy()
 
-    def _revoke_all(self, held_bytes: int, free_bytes: int) -> None:
-        why = f"it holds {held_bytes >> 20} MiB in the write-ahead log, and the disk has {free_bytes >> 20} MiB free"
+    def _cancel_views(self, held_back_bytes: int, free_bytes: int) -> None:
+        why = f"it holds {held_back_bytes >> 20} MiB in the write-ahead log, and the disk has {free_bytes >> 20} MiB free"
         for view in self.listed():
             logger.warning("a backup, digest or transfer is cancelled to free disk space: %s", why)
             view.revoke(why)
@@ -108,8 +115,8 @@ class OpenViews:
 def _shrink_between_listings(database: Database) -> None:
     """Run a checkpoint and truncate the write-ahead log, while no listing of keys is running.
 
-    A listing is a reader too. It prevents the truncation even if it holds no frame, and a series of
-    listings, as in the deletion of a prefix, can keep frames held.
+    A listing is a reader too. It prevents the truncation even if it holds nothing back, and a series of
+    listings, as in the deletion of a prefix, can keep pages held back.
     """
     with database.list_reader.lock:
-        database.shrink()
+        database.try_empty_wal()

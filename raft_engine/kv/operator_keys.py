@@ -72,7 +72,7 @@ class OperatorKeys(MemoryStore):
 
     def load(self, data: bytes, applied: LogId) -> None:
         """Replace the keys with `data` from `to_bytes`. The keys in `data` are current up to the
-        entry `applied`.
+        entry `applied`, which may be later than the entry at which they were saved.
 
         Raises:
             ValueError, StorageError: The data is invalid.
@@ -88,8 +88,8 @@ class OperatorKeys(MemoryStore):
         self.last_applied = log_id  # requests for the digest wait for this value
 
     def digest_view(self) -> Digest:
-        view, view_s = self._timed_view()  # before `of_now`, which blocks other callers
-        return self._digests.of_now(view.last_applied, lambda: view, view_s=view_s)
+        view, view_s = self._timed_view()  # before `of_current_state`, which blocks other callers
+        return self._digests.of_current_state(view.last_applied, lambda: view, view_s=view_s)
 
     def _timed_view(self) -> tuple[_ApplicationView, float]:
         """Return a view and its cost in seconds. Most applications encode their whole state at once."""

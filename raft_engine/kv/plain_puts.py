@@ -1,5 +1,5 @@
 """The loops that every write to the store passes through. They are separate from the stores because
-a class that other classes derive from cannot be compiled.
+a class that other classes derive from cannot be compiled with mypyc.
 
 A plain put has neither a condition nor an idempotency key, so it cannot fail and reads nothing.
 """
@@ -31,7 +31,8 @@ def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: d
 
     The first of them is `entries[len(results)]`. Their results are added to `results`, and their puts
     to `puts`. If the entry that ends the series has been decoded, return its command, so that the
-    caller need not decode it again.
+    caller need not decode it again. Return None at the end of `entries`, and at an entry that is not a
+    readable command.
     """
     for position in range(len(results), len(entries)):
         entry = entries[position]
@@ -57,6 +58,8 @@ def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: d
 def update_items(items: dict[bytes, Item | None], changes: dict[bytes, Item | None]) -> int:
     """Put `changes` into `items`, atomically for other threads. Return by how many bytes the items
     have grown.
+
+    An item is a pair of value and revision. None stands for a key that has no value.
     """
     grown = 0
     for key, item in changes.items():

@@ -1,12 +1,13 @@
-"""Deletes the keys with a prefix that have not been written since a given revision, one entry at a time.
+"""Deletes the keys with a prefix that have not been written since a given revision.
 
-The simple answer is a command that names the prefix, and that every node expands by itself. That
-answer fails because a node of an earlier release would take the command for invalid data, skip it,
-and silently keep the keys. Nothing prevents such a node from joining later. The command would not
-save entries either, because one entry must not keep a node busy for long.
+The leader reads the keys in batches. Each batch becomes one log entry: an ordinary command in which each
+deletion has the key's revision as its condition. While other clients write, the leader pauses between
+these entries. The loop that does so is in `management/routes/kv.py`.
 
-So the leader reads the keys, and writes an ordinary command in which each deletion has the key's
-revision as its condition. While other clients write, the leader pauses between these entries.
+A command that names the prefix, and that every node expands by itself, would be simpler. But a node of
+an earlier release would take that command for invalid data, skip it, and silently keep the keys.
+Nothing prevents such a node from joining later. The command would not save entries either, because
+one entry must not keep a node busy for long.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from raft_engine.kv.operator_keys import KEY_PREFIX
 from raft_engine.kv.store import KeyValueStore
 
 FIRST_KEYS: Final = 256
-"""The most keys in the first entry of a deletion. The entry is small, so that a node finds out at little cost
-whether it has to wait for its disk. If so, the node applies the later, larger entries in a thread.
+"""The most keys in the first entry of a deletion. The entry is small, because a node may apply it on the
+event loop. If the node then has to wait for its disk, it applies the later, larger entries in a thread.
 """
 YIELD_S: Final = 2.0
 """The longest pause after an entry. The client waits for its reply meanwhile."""
@@ -49,7 +50,9 @@ def next_deletion(store: KeyValueStore, prefix: bytes, after: bytes, revision: i
     may_match_raftctl_keys = KEY_PREFIX.startswith(prefix) or prefix.startswith(KEY_PREFIX)
     if may_match_raftctl_keys:
         rows = [row for row in rows if not row[0].startswith(KEY_PREFIX)]
+    # The tuples have the fields of `WireOperation` (kind, key, value, condition) and of `Command`.
+    idempotency_key = None
     operations = [(DELETE, key, b"", key_revision) for key, _, key_revision in rows if key_revision <= revision]
-    data = msgspec.msgpack.encode((COMMAND_VERSION, None, operations)) if operations else b""
+    data = msgspec.msgpack.encode((COMMAND_VERSION, idempotency_key, operations)) if operations else b""
     kept = [key for key, _, key_revision in rows if key_revision > revision]
     return Deletion(data, len(operations), kept, following)

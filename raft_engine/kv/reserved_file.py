@@ -3,8 +3,8 @@
 A mark is an entry at which every node computes a digest (`digests.py`). Before a rebuild, the leader
 reads all of its data at a mark, to compare it with another voter. If it then sent a later state, it
 would have to verify and hash that state too. So it sends the state at the mark, and the later entries
-from its log. One read then confirms the source, verifies the file, and gives the digest that the rebuilt
-node must have.
+from its log. One read then serves to compare the leader's data with the other voter's, verifies the
+file, and gives the digest that the rebuilt node must have.
 
 A reservation only saves work. Whenever it is missing or does not fit, the present state is sent.
 """
@@ -34,7 +34,7 @@ class ReservedFile:
         self.is_wanted = False
         self._lock = threading.RLock()
         self._held: HeldDatabase | None = None
-        self._read_at = 0.0
+        self._unused_since = 0.0
 
     def keep(self, held: HeldDatabase) -> None:
         """Reserve a file in place of any other, and begin to read it."""
@@ -42,16 +42,20 @@ class ReservedFile:
             self.release()
             self.is_wanted = False
             self._held = held
-            self._read_at = time.monotonic()
+            self._unused_since = time.monotonic()
             held.begin_digest()
 
     def take(self, database: Database, at_least: LogId) -> HeldDatabase | None:
         """Hand over the file, if it is a verified state of `database` that includes the entry `at_least`."""
         with self._lock:
             held = self._held
-            if held is None or held.database is not database or held.view.last_applied < at_least:
+            if held is None:
                 return None
-            if not (held.is_checked and held.view.is_open and held.is_in_file.result()):
+            is_suitable = held.database is database and held.view.last_applied >= at_least
+            if not is_suitable:
+                return None
+            is_ready = held.is_checked and held.view.is_open and held.is_in_file.result()
+            if not is_ready:
                 return None
             self._held = None
             return held
@@ -60,8 +64,8 @@ class ReservedFile:
         """Release a file that has waited too long. Call this regularly."""
         with self._lock:
             if self._held is not None and self._held.is_checking:
-                self._read_at = time.monotonic()
-            elif time.monotonic() - self._read_at >= UNUSED_S:
+                self._unused_since = time.monotonic()
+            elif time.monotonic() - self._unused_since >= UNUSED_S:
                 self.release()
 
     def release(self) -> None:

@@ -5,9 +5,10 @@ row counts as intact if its own checksum matches. The table and its index are ea
 ends. Where the table cannot be walked, the index leads to the rows behind the damage, and gives the
 names of the keys that are lost.
 
-A flipped bit in the header of a page can cost several keys. The missing keys are called *gaps*. At most
-512 KiB of their names are listed, and a key whose name is damaged is only counted. The log entries that
-follow the database's state are applied afterwards, so a later write to a missing key restores it.
+A flipped bit in the header of a page can cost several keys. The missing keys are called *gaps*. A backup
+lists at most 512 KiB of their names (`backup_format.LEFT_OUT_BYTES_MAX`), and a key whose name is damaged
+is only counted. The log entries that follow the database's state are applied afterwards, so a later write
+to a missing key restores it.
 
 `--skip-damaged` needs none of this if a full snapshot and the log have the same writes as the database.
 It then reads those instead, and nothing is left out.
@@ -35,9 +36,9 @@ from raft_engine.storage.backup_format import LeftOut
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 
 _ROWID_MAX: Final = 2**63 - 1
-_ITEMS: Final = "SELECT key, value, revision, crc FROM items NOT INDEXED WHERE rowid"
-_FORWARD: Final = f"{_ITEMS} >= ? ORDER BY rowid"
-_BACKWARD: Final = f"{_ITEMS} < ? ORDER BY rowid DESC"
+_ITEMS: Final = "SELECT key, value, revision, crc FROM items NOT INDEXED"
+_FORWARD: Final = f"{_ITEMS} WHERE rowid >= ? ORDER BY rowid"
+_BACKWARD: Final = f"{_ITEMS} WHERE rowid < ? ORDER BY rowid DESC"
 _DIRECTIONS: Final = ("ASC", "DESC")
 
 
@@ -107,8 +108,7 @@ def salvage(view: Pinned, target: Path) -> Gaps:
     try:
         with closing(Builder(target)) as builder:
             copier = _Copier(view, builder, target)
-            copier.copy_around(0)  # from the beginning of the table
-            copier.copy_around(_ROWID_MAX)  # from its end
+            copier.copy_from_both_ends()
             are_keys_missing = builder.key_count < view.key_count
             lost_keys = copier.follow_index() if are_keys_missing else set()
             builder.add_remembered(copier.remembered())
@@ -129,6 +129,11 @@ class _Copier:
         self._builder = builder
         self._path = path
 
+    def copy_from_both_ends(self) -> None:
+        """Copy rows forwards from the beginning of the table, and then backwards from its end."""
+        self.copy_around(0)  # no row comes before this place
+        self.copy_around(_ROWID_MAX)  # and none after this one
+
     def copy_around(self, rowid: int) -> None:
         """Copy the rows on both sides of a place in the table, up to damage or to rows that are copied already."""
         for statement in (_FORWARD, _BACKWARD):
@@ -148,7 +153,8 @@ class _Copier:
                 if not isinstance(key, bytes) or self._builder.has(key):
                     continue
                 if self._has_intact_row(rowid):
-                    # The row may have another key. Then the damage is in the index, and `key` is not a lost key.
+                    # The row is intact, so resume copying from it. If it has another key, the damage is in
+                    # the index, and `key` is not a lost key.
                     self.copy_around(rowid)
                 else:
                     without_row.add(key)
@@ -156,7 +162,7 @@ class _Copier:
         return {key for key in without_row if not self._builder.has(key)}
 
     def _has_intact_row(self, rowid: int) -> bool:
-        return any(map(self._is_intact, self._readable(f"{_ITEMS} = ?", rowid)))
+        return any(map(self._is_intact, self._readable(f"{_ITEMS} WHERE rowid = ?", rowid)))
 
     def remembered(self) -> list[Remembered]:
         """Return the intact results of commands with idempotency keys, oldest first."""

@@ -2,7 +2,8 @@
 
 The directory contains one file `state-<n>.db` (SQLite adds `-wal` and `-shm`). A snapshot is
 restored into `state-<n + 1>.db`, which replaces the old file when it is durable. A file received
-from a leader, and the converted copy of a file of format 1, replace the old file in the same way.
+from a leader, and the converted copy of a file of format 1 (which has no page checksums), replace the
+old file in the same way.
 """
 
 from __future__ import annotations
@@ -40,12 +41,14 @@ class StateFiles:
         self.replacing = threading.Lock()
         self._cluster_id = cluster_id
         with disk_errors("opening the state machine", directory):
-            self._number = self._clean_up()
-            self._parent = directory.parent.stat()
+            self._number = self._prepare_directory()
+            self._parent_stat = directory.parent.stat()
 
-    def _clean_up(self) -> int:
-        """Remove the remains of an interrupted restore; return the number of the newest complete
-        file.
+    def _prepare_directory(self) -> int:
+        """Create the directory if it is missing, and remove the remains of interrupted work.
+
+        Returns:
+            The number of the newest complete file, or 1 if there is none.
         """
         if not self.directory.exists():
             self.files.mkdir(self.directory)
@@ -98,7 +101,7 @@ class StateFiles:
     def is_parent_in_place(self) -> bool:
         """Return whether the node's data directory is still the one in which the store was opened."""
         try:
-            return os.path.samestat(self.directory.parent.stat(), self._parent)
+            return os.path.samestat(self.directory.parent.stat(), self._parent_stat)
         except OSError:
             return False
 

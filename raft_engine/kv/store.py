@@ -82,7 +82,7 @@ class KeyValueStore(ABC):
     """How many keys one commit should change at most, so that it fits into the free disk space."""
 
     verifies_absence = True
-    """Whether damage cannot make an existing key seem absent."""
+    """Whether a key that `get` does not find is certainly absent, even on a damaged disk."""
 
     views_in_thread = False
     """Whether `digest_view` may take long, and is better called in a thread."""
@@ -118,16 +118,21 @@ class KeyValueStore(ABC):
                 # Every entry adds one result, so `len(results)` is the position of the next entry.
                 while len(results) < len(entries):
                     puts: dict[bytes, Item | None] = {}
-                    command = collect_puts(entries, results, puts)
+                    # This call fills `puts` and extends `results`. It stops at the first other entry, and
+                    # returns that entry's command if it had to decode it.
+                    next_command = collect_puts(entries, results, puts)
                     if puts:
                         self._change(puts)
-                    if len(results) < len(entries):
-                        results.append(self._apply_other(entries[len(results)], command))
+                    next_position = len(results)
+                    if next_position == len(entries):
+                        break  # the series reached the end of the batch
+                    results.append(self._apply_other(entries[next_position], next_command))
             except BaseException as error:
                 if results:
                     self.last_applied = entries[len(results) - 1].log_id
-                # A read fails before its entry changes anything, so the state is exactly that
-                # of `last_applied`. It is kept, as `intact_view` may be the only way to save it.
+                # If the error is a failed read, its entry has changed nothing, so the state is exactly that
+                # of `last_applied`. That state is kept, as `intact_view` may be the only way to save it.
+                # After any other error, the state must never be stored.
                 if not is_unreadable(error):
                     self._fail_batch(error)
                 raise
@@ -189,8 +194,8 @@ class KeyValueStore(ABC):
         """
 
     def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
-        """Like `scan`, but return about 4 MiB of rows. The rows can only be encoded as msgpack, and
-        have no other use.
+        """Like `scan`, but return about 4 MiB of rows. A subclass may return them already
+        encoded, so the caller may only pass them to a msgpack encoder.
         """
         rows, following = self.scan(prefix, after, limit)
         sizes_so_far = list(accumulate(len(key) + len(value) for key, value, _ in rows))
@@ -242,16 +247,19 @@ class KeyValueStore(ABC):
     # --- digests ----------------------------------------------------------------------------------
 
     def digest_at(self, index: LogIndex) -> Digest | None:
-        """Request and return the digest of the state at a mark, a blank entry with the data
-        `digest`. The last 8 marks are kept if they are requested.
+        """Return the digest of the mark at `index`, or None if the store has no such mark yet.
 
-        The request also counts if the entry is not applied yet.
+        A *mark* is a blank entry with the data `digest`, at which every node takes a view of its state.
+        A `Digest` is a handle whose `value` another thread computes from that view.
+
+        This call also requests the computation, even if the entry is not applied yet. A digest that no
+        caller requests may be abandoned, and only the last 8 marks are kept.
         """
         return self._digests.ask(index)
 
     def watch_marks(self, on_mark: Callable[[Digest], None]) -> None:
-        """Call `on_mark` with the digest of each mark, before the digest is computed. `on_mark`
-        must not block.
+        """Call `on_mark` with the `Digest` of each mark, without waiting for its `value` to be computed.
+        `on_mark` must not block.
         """
         self._digests.on_mark = on_mark
 
@@ -267,7 +275,7 @@ class KeyValueStore(ABC):
     def digest_view(self) -> Digest:
         """Return the digest of the current state. The digest's `log_id` identifies that state."""
         with self._gate:
-            return self._digests.of_now(self.last_applied, lambda: self._view_for_digest(self.last_applied))
+            return self._digests.of_current_state(self.last_applied, lambda: self._view_for_digest(self.last_applied))
 
     def present_view(self) -> View:
         """Return a view of the current state, which the caller must close."""
@@ -281,8 +289,10 @@ class KeyValueStore(ABC):
         return self.present_view(), None
 
     def spool_directory(self) -> Path | None:
-        """Return the directory to which the slow reader of a view should copy the remaining data,
-        if open views cost too much space.
+        """Return a directory for temporary files if the open views cost too much space, or else None.
+
+        A caller that passes a view on to a slow client should then copy the rest of the view to a file
+        in that directory, so that it can close the view early.
         """
         return None
 
@@ -346,7 +356,7 @@ class KeyValueStore(ABC):
 
     def _failed_condition(self, operations: Sequence[WireOperation]) -> ConditionFailed | None:
         if len(operations) >= MANY_OPERATIONS:
-            operations = self._in_doubt(operations)
+            operations = self._unconfirmed_operations(operations)
         for operation in operations:
             condition = operation.condition
             if condition is not None:
@@ -357,7 +367,7 @@ class KeyValueStore(ABC):
                     return ConditionFailed(operation.key, revision)
         return None
 
-    def _in_doubt(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
+    def _unconfirmed_operations(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
         """Return the operations in order, perhaps without those whose conditions are known to hold."""
         return operations
 

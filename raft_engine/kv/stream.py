@@ -188,6 +188,7 @@ def _decode_head(block: bytes, where: str) -> Head:
     if version != STREAM_VERSION:
         raise NewerFormat(f"it has format {version}; this program reads {STREAM_VERSION}", path=where)
     head = _decode(block)
+    # `_decode_version` has accepted the block, which it does only for the tag of a head.
     assert isinstance(head, Head), "the tag was looked at"
     return head
 

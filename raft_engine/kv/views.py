@@ -49,7 +49,7 @@ class View(Protocol):
     def remembered_count(self) -> int: ...
 
     def blocks(self) -> Iterator[Block]:
-        """Yield the keys in order."""
+        """Yield blocks of rows, in the order of their keys."""
 
     def remembered(self) -> Iterator[Remembered]:
         """Yield the results of commands with idempotency keys, in order."""
@@ -65,6 +65,7 @@ class Overlays:
 
     def __init__(self) -> None:
         self.living: dict[int, dict[bytes, Item]] = {}
+        """The overlay of each open view, by the view's number."""
         self._numbers = itertools.count()
 
     def keep(self, key: bytes, old: Item) -> None:

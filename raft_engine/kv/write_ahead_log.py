@@ -1,11 +1,12 @@
 """Verifies the frames that stay in the database's write-ahead log.
 
-A frame is one changed page with a header. The checksum VFS covers only the main file.
+A frame is one changed page with a header. The checksum VFS covers only the database file.
 SQLite checks the frames of the write-ahead log at a start, but not when it reads them or moves them into
-the file, where an altered page would get a valid checksum. So every commit is moved at once. If a view (a
-long read transaction) prevents that, the frames are *held*: their CRCs are kept in memory, each read of a
-key verifies the frames that it uses (`verifying_vfs`), and all frames are verified before the next commit
-or checkpoint.
+the database file, where an altered page would get a valid checksum. So every commit is moved at once. If a
+view (a long read transaction) prevents that, the frames are *held*, and two kinds of CRC are kept in memory:
+
+- Each page has a CRC, with which a read of a key verifies the frames that it uses (`verifying_vfs`).
+- One CRC covers all held frames, which are verified before the next commit or checkpoint.
 
 Held frames are also verified at the end of a scan. SQLite's own checkpoint on closing is switched off.
 
@@ -42,12 +43,12 @@ class WriteAheadLog:
     """The write-ahead log of an open database. Only the writing thread changes it.
 
     Attributes:
-        held: The part of the log that is not completely in the file. This part is empty if the file
-            has every frame.
+        held: The part of the log that is not completely in the database file. This part is empty if
+            the database file has every frame.
         held_since: When that part began, on the monotonic clock.
 
     Raises:
-        OSError: The file cannot be opened or read. The methods raise this error too.
+        OSError: The log file cannot be opened or read. The methods raise this error too.
     """
 
     def __init__(self, database: Path, page_bytes: int, files: Files) -> None:
@@ -58,7 +59,7 @@ class WriteAheadLog:
         self._frame_bytes = _FRAME_HEADER_BYTES + page_bytes
         self._page_crcs = array("L")
         self._lock = threading.Lock()
-        self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on this file
+        self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on the log file
 
     def hold(self, frames: int) -> None:
         """Record the CRCs of the first `frames` frames, as far as they are not known yet."""
@@ -67,35 +68,43 @@ class WriteAheadLog:
             self.held_since = time.monotonic()
             size = HEADER_BYTES
             crc = crc32(self._read(HEADER_BYTES, 0))
-        step = self._frame_bytes
         for first in range(len(self._page_crcs), frames, _FRAMES_PER_READ):
-            data = memoryview(self._read(min(_FRAMES_PER_READ, frames - first) * step, size))
-            self._page_crcs.extend([crc32(data[at + _FRAME_HEADER_BYTES : at + step]) for at in range(0, len(data), step)])
+            frame_count = min(_FRAMES_PER_READ, frames - first)
+            data = memoryview(self._read(frame_count * self._frame_bytes, offset=size))
+            self._page_crcs.extend(self._crcs_of_pages(data))
             size += len(data)
             crc = crc32(data, crc)
         self.held = Held(size, crc)
 
+    def _crcs_of_pages(self, frames: memoryview) -> list[int]:
+        """Return the CRC of the page in each of these consecutive frames."""
+        frame_bytes = self._frame_bytes
+        starts = range(0, len(frames), frame_bytes)
+        return [crc32(frames[start + _FRAME_HEADER_BYTES : start + frame_bytes]) for start in starts]
+
     def release(self) -> None:
-        """Record that every frame is in the file."""
+        """Record that every frame is in the database file."""
         self.held = Held()
         self._page_crcs = array("L")
-        # After a truncation, ext4 (auto_da_alloc) writes out the whole file when any descriptor of it
+        # After a truncation, ext4 (auto_da_alloc) writes out the whole log file when any descriptor of it
         # is next closed. So close one now, while that costs nothing. Otherwise the end of a long view
         # would do it, with the GIL held, and the node would miss enough heartbeats for an election.
         with suppress(OSError):
             os.close(os.open(self.path, os.O_RDONLY))
 
     def verify(self, held: Held) -> None:
-        """Verify a part of the log that was held, and that no checkpoint can have removed since.
+        """Check the CRC of `held`. The caller must ensure that no checkpoint has reset the log since
+        `held` was recorded.
 
         Raises:
-            Damaged: That part is altered.
+            Damaged: That part of the log is altered.
         """
         crc = 0
-        step = _FRAMES_PER_READ * self._frame_bytes
-        for offset in range(0, held.size, step):
-            crc = crc32(self._read(min(step, held.size - offset), offset), crc)
-        if crc != held.crc and self.descriptor >= 0:
+        bytes_per_read = _FRAMES_PER_READ * self._frame_bytes
+        for offset in range(0, held.size, bytes_per_read):
+            crc = crc32(self._read(min(bytes_per_read, held.size - offset), offset), crc)
+        is_closed = self.descriptor < 0  # `_read` then returns nothing, so a wrong CRC is no sign of damage
+        if crc != held.crc and not is_closed:
             raise damaged_database("a frame of the write-ahead log is altered", self.path)
 
     def is_intact(self, page: bytes, offset: int) -> bool:
@@ -123,7 +132,7 @@ class WriteAheadLog:
             return os.fstat(self.descriptor).st_size if self.descriptor >= 0 else 0
 
     def close(self) -> None:
-        """Close the file, after the connections that read it. May be called repeatedly."""
+        """Close the log file, after the connections that read it. May be called repeatedly."""
         with self._lock:
             descriptor = self.descriptor
             self.descriptor = -1

@@ -160,7 +160,7 @@ async def initialise(
 
     Args:
         data_elsewhere: Describes where this node's data is, if the node has data outside its empty
-            directory.
+            directory, or returns "". No new cluster is formed if there is such data.
 
     Raises:
         InitializeError: The cluster exists already, or a member cannot participate. If a member does
@@ -194,7 +194,7 @@ async def _query_members(
     if me in replies and (started := started_without(replies[me], replies)):
         raise NotAllowed(f"{names(started)} already in a started cluster")
     if refusals := _refusals(outcomes):
-        raise InitializeError("member_unreachable", _each(refusals), "start the node or correct its raft address")
+        raise InitializeError("member_unreachable", _reasons_text(refusals), "start the node or correct its raft address")
     return replies
 
 
@@ -279,12 +279,12 @@ def _unfinished_attempt(
     not_blank = {node_id: reply for node_id, reply in replies.items() if reply.state is not BootstrapState.BLANK}
     started = sorted(_started(not_blank))
     # One reply stands for the earlier attempt: that of a started member, if there is one.
-    attempt = not_blank[started[0]] if started else next(iter(not_blank.values()))
-    is_one_attempt = all(reply.cluster_id == attempt.cluster_id for reply in not_blank.values())
+    witness = not_blank[started[0]] if started else next(iter(not_blank.values()))
+    is_one_attempt = all(reply.cluster_id == witness.cluster_id for reply in not_blank.values())
     is_unfinished = len(started) < len(members)
-    if is_one_attempt and is_unfinished and _names_exactly(attempt.membership, replies, members):
-        assert attempt.membership is not None
-        return attempt.cluster_id, attempt.membership
+    if is_one_attempt and is_unfinished and _lists_exactly(witness.membership, replies, members):
+        assert witness.membership is not None
+        return witness.cluster_id, witness.membership
     if started:
         raise NotAllowed(f"{names(started)} already in a started cluster")
     raise InitializeError(
@@ -292,10 +292,10 @@ def _unfinished_attempt(
     )
 
 
-def _names_exactly(
+def _lists_exactly(
     membership: Membership | None, replies: Mapping[NodeId, BootstrapReply], members: Mapping[NodeId, NodeAddress]
 ) -> bool:
-    """Return whether `membership` names exactly these members with their current incarnations."""
+    """Return whether `membership` lists exactly these members with their current incarnations."""
     incarnations = {node_id: reply.incarnation for node_id, reply in replies.items()}
     return membership is not None and membership.configs == (incarnations,) and membership.nodes == dict(members)
 
@@ -316,8 +316,8 @@ async def _prepare_all(
     }
     await _ask_all(newly_prepared, BootstrapAbort(cluster, cluster_id), ask)
     if any(isinstance(outcomes[node_id], TransportError) for node_id in refusals):
-        raise InitializeError("member_unreachable", _each(refusals), "fix that, then repeat init")
-    raise InitializeError("prepared_for_another", _each(refusals), ABORT_HINT)
+        raise InitializeError("member_unreachable", _reasons_text(refusals), "fix that, then repeat init")
+    raise InitializeError("prepared_for_another", _reasons_text(refusals), ABORT_HINT)
 
 
 async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Membership, ask: Ask) -> None:
@@ -333,7 +333,7 @@ async def _start_all(cluster: str, cluster_id: str, me: NodeId, membership: Memb
     if others_started + 1 >= quorum:
         refusals |= _refusals(await _ask_all({me: membership.nodes[me]}, request, ask))
     if refusals:
-        detail = f"all members are prepared, but some could not be started: {_each(refusals)}"
+        detail = f"all members are prepared, but some could not be started: {_reasons_text(refusals)}"
         raise InitializeError("member_unreachable", detail, "repeat init with the same members")
 
 
@@ -373,7 +373,7 @@ def _refusals(outcomes: Mapping[NodeId, BootstrapReply | TransportError]) -> dic
     return refusals
 
 
-def _each(reasons: Mapping[NodeId, str]) -> str:
+def _reasons_text(reasons: Mapping[NodeId, str]) -> str:
     return "; ".join(f"node {node_id}: {reason}" for node_id, reason in sorted(reasons.items()))
 
 

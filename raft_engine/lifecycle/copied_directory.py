@@ -173,7 +173,7 @@ class CopiedDirectory:
         """
         own_boot = self._data_dir.identity.boots[0]
         metrics = raft.metrics()
-        answers = await self._answers(metrics, claimed_boot=None)
+        answers = await self._answers(metrics, also_ask=set(), claimed_boot=None)
         if not self._knows_other_voters(metrics, answers):
             return await self._judge_without_voters(metrics)
         verdict = self.judge(metrics, answers)
@@ -184,9 +184,11 @@ class CopiedDirectory:
     async def _claim_place(self, metrics: RaftMetrics, own_boot: Boot) -> Verdict:
         """Ask the voters again, claiming the node's place for this boot, and judge the copy by these answers alone.
 
-        From then on, the voters refuse the original from which this copy was made.
+        From then on, the voters refuse the original from which this copy was made. The learners get the
+        claim too, because they may become voters later.
         """
-        answers = await self._answers(metrics, claimed_boot=own_boot)
+        learners = others_to_tell(self.me, self.configurations(metrics))
+        answers = await self._answers(metrics, also_ask=learners, claimed_boot=own_boot)
         if not self._knows_other_voters(metrics, answers):
             return self._waiting_for_operator()
         return self.judge(metrics, answers)
@@ -204,37 +206,40 @@ class CopiedDirectory:
 
     def _knows_other_voters(self, metrics: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> bool:
         """Return whether this node's configurations, or those in the answers, name a voter to ask."""
-        configurations = self.known(metrics)
-        return bool(voters_to_ask(self.me, configurations, {}) or voters_to_ask(self.me, configurations, answers))
+        configurations = self.configurations(metrics)
+        # An answer may name a newer configuration that replaces this node's, so neither set need contain the other.
+        own_voters = voters_to_ask(self.me, configurations, {})
+        reported_voters = voters_to_ask(self.me, configurations, answers)
+        return bool(own_voters or reported_voters)
 
     def _waiting_for_operator(self) -> Verdict:
         """Return the verdict on a copy that knows no other voter, although members have connected to it."""
         members = ", ".join(str(peer.node_id) for peer in sorted(self._contacted_by))
         return Verdict(waits_for=f"an operator to act, because this copy does not know the membership of node {members}")
 
-    async def _answers(self, metrics: RaftMetrics, claimed_boot: Boot | None) -> dict[PeerId, Recollection]:
-        """Ask each voter of every known configuration once, and return the answers.
+    async def _answers(
+        self, metrics: RaftMetrics, *, also_ask: set[PeerId], claimed_boot: Boot | None
+    ) -> dict[PeerId, Recollection]:
+        """Ask the voters and the peers in `also_ask` once each, and return their answers.
 
-        Three groups of peers are asked:
+        An answer may name further voters, who are then asked too. The peers of `_met_peers` serve as
+        guides: they are asked to find voters, and their own answers are left out unless they count anyway.
 
-        - The voters, including any further voters that an answer names.
-        - With a `claimed_boot`, the learners too, because they may become voters later.
-        - The peers of `_met_peers`. Their answers are returned only if they also belong to another group.
+        Args:
+            claimed_boot: The boot that each question claims, if any.
         """
-        configurations = self.known(metrics)
-        met_peers = self._met_peers(metrics)
-        addresses = met_peers | _addresses(configurations)  # a configuration overrides the address where a peer was met
-        relevant_peers = voters_to_ask(self.me, configurations, {})
-        if claimed_boot is not None:
-            relevant_peers |= others_to_tell(self.me, configurations)
+        configurations = self.configurations(metrics)
+        guide_addresses = self._met_peers(metrics)
+        addresses = guide_addresses | _addresses(configurations)  # a configuration's address takes precedence
+        counted_peers = voters_to_ask(self.me, configurations, {}) | also_ask
         answers: dict[PeerId, Recollection] = {}
         asked: set[PeerId] = set()
-        while not_yet_asked := sorted(relevant_peers.union(met_peers) - asked):
+        while not_yet_asked := sorted(counted_peers.union(guide_addresses) - asked):
             asked.update(not_yet_asked)
             answers |= await self._ask_each(not_yet_asked, addresses, claimed_boot)
             _add_missing_addresses(addresses, answers)
-            relevant_peers |= voters_to_ask(self.me, configurations, answers)
-        return {peer: answer for peer, answer in answers.items() if peer in relevant_peers}
+            counted_peers |= voters_to_ask(self.me, configurations, answers)
+        return {peer: answer for peer, answer in answers.items() if peer in counted_peers}
 
     async def _ask_each(
         self, peers: list[PeerId], addresses: Mapping[PeerId, str], claimed_boot: Boot | None
@@ -253,9 +258,10 @@ class CopiedDirectory:
             return {}
         return {met.peer: met.address for met in self._data_dir.identity.known if met.address}
 
-    def known(self, metrics: RaftMetrics) -> Known:
-        """Return the configurations whose voters are asked first. A wiped log has no configuration,
-        so the cluster's first configuration is used then.
+    def configurations(self, metrics: RaftMetrics) -> Known:
+        """Return this node's committed configuration and its newest one. Their voters are asked first.
+
+        A wiped log has no configuration, so the cluster's first configuration then serves as both.
         """
         if metrics.membership.membership.is_empty:
             first = StoredMembership(membership=self._data_dir.identity.membership)
@@ -268,7 +274,7 @@ class CopiedDirectory:
         stored = HardState(metrics.vote, metrics.recovery)
         was_running = identity.copied is Copied.RUNNING
         return judge(
-            self.me, stored, metrics.last_log, self.known(metrics), identity.boots, answers, was_running=was_running
+            self.me, stored, metrics.last_log, self.configurations(metrics), identity.boots, answers, was_running=was_running
         )
 
     async def _ask_one(self, peer: PeerId, address: str, claimed_boot: Boot | None) -> Recollection | None:

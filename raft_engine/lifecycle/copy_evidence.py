@@ -74,7 +74,7 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
         StorageFailed: The disk failed.
         OSError: A system call failed.
     """
-    membership, last = await in_thread(_end_of_log, path, identity)
+    membership, last = await in_thread(_newest_membership_and_last_entry, path, identity)
     moved = await in_thread(read_moved, path, Files())
     me = PeerId(identity.node_id, identity.incarnation)
     stored_addresses = _stored_addresses(identity, membership, moved)
@@ -86,23 +86,31 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
     answers = await _ask_voters(me, configurations, stored_addresses, query, ask)
     at_own_address = await asking_own_address
 
-    is_running = at_own_address is not None and at_own_address.node_id == me.node_id
+    answers_at_own_address = at_own_address is not None and at_own_address.node_id == me.node_id
     addresses = stored_addresses | _reported_addresses(answers)
     silent = voters_to_ask(me, configurations, answers) - answers.keys()
-    outdated = ""
-    if identity.boots:
-        # Only `outdated` is needed, and it does not depend on the hard state. `was_running` is the cautious
-        # case, in which the answers of voters that are themselves on copies do not count.
-        outdated = judge(me, HardState(), last, configurations, identity.boots, answers, was_running=True).outdated
+    outdated = _why_outdated(identity, last, configurations, answers)
     return Evidence(
         last=last,
         answers={peer.node_id: answer for peer, answer in answers.items()},
         silent=tuple(sorted(peer.node_id for peer in silent)),
-        runs_at=addresses[me.node_id] if is_running else "",
+        runs_at=addresses[me.node_id] if answers_at_own_address else "",
         outdated=outdated,
         beside=tuple(await in_thread(_beside, path, identity)),
         knows_members=not membership.membership.is_empty,
     )
+
+
+def _why_outdated(identity: Identity, last: LogId, configurations: Known, answers: dict[PeerId, Recollection]) -> str:
+    """Return why the answers show that this is not the node's newest directory, or "".
+
+    That part of the verdict does not depend on the hard state, so an empty one is passed. `was_running` is
+    the cautious case, in which the answers of voters that are themselves on copies do not count.
+    """
+    if not identity.boots:
+        return ""
+    me = PeerId(identity.node_id, identity.incarnation)
+    return judge(me, HardState(), last, configurations, identity.boots, answers, was_running=True).outdated
 
 
 async def _ask_voters(
@@ -157,8 +165,8 @@ def _addresses(stored: StoredMembership) -> dict[NodeId, str]:
     return {node_id: address.raft for node_id, address in stored.membership.nodes.items()}
 
 
-def _end_of_log(path: Path, identity: Identity) -> tuple[StoredMembership, LogId]:
-    """Return the newest membership and the last entry."""
+def _newest_membership_and_last_entry(path: Path, identity: Identity) -> tuple[StoredMembership, LogId]:
+    """Read the newest snapshot and the whole log."""
     snapshot = newest_snapshot(path)
     newest = StoredMembership(membership=identity.membership)
     last = BEFORE_LOG

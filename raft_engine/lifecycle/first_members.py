@@ -19,8 +19,9 @@ from raft_engine.lifecycle.bootstrap import Ask
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.misplaced_data import data_elsewhere
 from raft_engine.storage.identity import Identity, bootstrap_state
+from raft_engine.types import hints
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapRequest, BootstrapState
-from raft_engine.types.hints import Hint, run
+from raft_engine.types.hints import Hint
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm
@@ -62,6 +63,7 @@ class FirstMembers:
         self.settled = asyncio.Event()
         """Set when the cluster is formed, or is found to have started without this node."""
         self.start_requested = asyncio.Event()
+        """Set by `Member` when the node is asked to start its engine. It ends the pause between two attempts."""
         self._forming: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None
         self._is_expected = False
@@ -90,44 +92,48 @@ class FirstMembers:
         Concurrent callers share one round of requests.
         """
 
-        async def ask() -> None:
+        async def ask_members() -> None:
             query = BootstrapQuery(self._identity.cluster, PeerId(self._identity.node_id, self._identity.incarnation))
             self._is_expected = await any_admits(self.ask, query, members.values())
 
         if self._asking is None or self._asking.done():
-            self._asking = self.run(ask())
+            self._asking = self.run(ask_members())
         await asyncio.wait([self._asking])
         return self._is_expected
 
     async def _until_started(self, members: dict[NodeId, NodeAddress]) -> None:
         logged = ""
         while bootstrap_state(self._identity) is not BootstrapState.STARTED:
-            problem = await self._try(members)
-            if problem is not None and str(problem) != logged:
-                logged = str(problem)
-                logger.info("waiting for the other initial members: %s", problem)
+            if self._identity.node_id == min(members):
+                obstacle = await self._initiate(members)
+                if obstacle is not None and str(obstacle) != logged:
+                    logged = str(obstacle)
+                    logger.info("waiting for the other initial members: %s", obstacle)
+            else:
+                await self._check_whether_left_out(members)
             await wait_set(self.start_requested, LATER_S if self.alarm is not None else RETRY_S)
         self.alarm = None
         await self.restarted()
         self.settled.set()
 
-    async def _try(self, members: dict[NodeId, NodeAddress]) -> InitializeError | None:
-        """Form the cluster, or check the progress of the initiator. Return the obstacle, if any."""
-        if self._identity.node_id == min(members):
-            try:
-                await self.init(members)
-            except InitializeError as error:
-                if error.hint == bootstrap.ELSEWHERE_HINT:
-                    self._wait_with(Alarm("data_elsewhere", error.detail, error.hint, self._identity.node_id))
-                elif error.code == "already_initialized":
-                    self._wait_to_be_admitted(error.detail)
-                return error
-        else:
-            started = await self._started_without_me(members)
-            if started:
-                why = f"{bootstrap.names(list(started))} already in a started cluster"
-                self._wait_to_be_admitted(why, is_new=self._is_new_to(started))
+    async def _initiate(self, members: dict[NodeId, NodeAddress]) -> InitializeError | None:
+        """Try to form the cluster. Return the obstacle, if any."""
+        try:
+            await self.init(members)
+        except InitializeError as error:
+            if error.hint == bootstrap.ELSEWHERE_HINT:
+                self._wait_with(Alarm("data_elsewhere", error.detail, error.hint, self._identity.node_id))
+            elif error.code == "already_initialized":
+                self._wait_to_be_admitted(error.detail)
+            return error
         return None
+
+    async def _check_whether_left_out(self, members: dict[NodeId, NodeAddress]) -> None:
+        """Raise an alarm if the cluster has started without this node."""
+        started = await self._started_without_me(members)
+        if started:
+            why = f"{bootstrap.names(list(started))} already in a started cluster"
+            self._wait_to_be_admitted(why, is_new=self._is_new_to(started))
 
     async def _started_without_me(self, members: dict[NodeId, NodeAddress]) -> dict[NodeId, BootstrapReply]:
         """Return the replies of the members whose cluster has started without this incarnation of the node."""
@@ -143,8 +149,10 @@ class FirstMembers:
 
     def _is_new_to(self, started: Mapping[NodeId, BootstrapReply]) -> bool:
         """Return whether these replies show that their cluster was formed without any node of this node's id."""
-        firsts = [reply.membership for reply in started.values() if reply.membership is not None]
-        return bool(firsts) and not any(membership.names(self._identity.node_id) for membership in firsts)
+        first_memberships = [reply.membership for reply in started.values() if reply.membership is not None]
+        return bool(first_memberships) and not any(
+            membership.names(self._identity.node_id) for membership in first_memberships
+        )
 
     def data_elsewhere(self, *, is_member: bool = False) -> str:
         return data_elsewhere(self.data_dir.path, self._identity.cluster, self._identity.node_id, is_member=is_member)
@@ -164,11 +172,11 @@ class FirstMembers:
         if is_new:
             address = self.address()
             hint = Hint(
-                run("", "raftctl member add", f"{me}={address.raft},{address.management}"),
-                run("if it was a member", "raftctl rejoin-node", me),
+                hints.run("", "raftctl member add", f"{me}={address.raft},{address.management}"),
+                hints.run("if it was a member", "raftctl rejoin-node", me),
             )
         else:
-            hint = Hint(run("", "raftctl rejoin-node", me))
+            hint = Hint(hints.run("", "raftctl rejoin-node", me))
         self._wait_with(Alarm("not_admitted", detail, hint, me))
 
     def _wait_with(self, alarm: Alarm) -> None:

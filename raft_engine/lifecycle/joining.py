@@ -1,8 +1,8 @@
 """Asks a running cluster for its members, on behalf of a stopped node that will join that cluster
 or begin a new cluster.
 
-The node asks at the addresses of its old cluster, because a cluster that was made from a survivor
-has kept the survivor's address.
+After a lost quorum, one surviving node begins a new cluster at its old address. So the other nodes look
+for that cluster at the addresses of their old one.
 """
 
 from __future__ import annotations
@@ -50,19 +50,18 @@ def members_of(cluster_id: str, directory: Path, identity: Identity | None, tls:
     return max(committed, key=lambda stored: stored.log_id).membership
 
 
-def refuse_second_cluster(site: Site, identity: Identity | None, members: Membership, tls: NodeTls) -> None:
+def refuse_second_cluster(site: Site, identity: Identity | None, backup_members: Membership, tls: NodeTls) -> None:
     """Check that no running cluster still lists the address of this stopped node as a member.
 
-    Args:
-        members: The members in a backup. They are asked only if one of them had the stopped node's
-            address. Otherwise the restore is a rehearsal on another machine, and their cluster may keep running.
+    The members in the backup are asked only if one of them had the stopped node's address. Otherwise the
+    restore is a rehearsal on another machine, and their cluster may keep running.
 
     Raises:
         WouldLose: A running node has a member at that address, or something answers at a member's
             address and cannot be asked.
     """
     own_address = site.address.raft
-    in_backup = {address.raft for address in members.nodes.values()}
+    in_backup = {address.raft for address in backup_members.nodes.values()}
     is_rehearsal = own_address not in in_backup
     addresses: set[str] = set() if is_rehearsal else in_backup
     if identity is not None:
@@ -86,7 +85,8 @@ def _check_reply(site: Site, reply: BootstrapReply | TransportError) -> None:
     recollection = reply.recollection
     if recollection is None:  # the reply names no members
         return
-    if recollection.copied == "fenced":  # the replying node is excluded from its cluster permanently
+    is_excluded_for_good = recollection.copied == "fenced"
+    if is_excluded_for_good:
         return
     own_address = site.address.raft
     member_addresses = {address.raft for address in recollection.membership.membership.nodes.values()}

@@ -4,21 +4,27 @@ Only these two kinds are told apart, because an application may rename or replac
 `MemoryStore` and `DiskStore` have the kind `store`, even if you pass them to `open_raft`. A state
 machine that subclasses or holds one of them, or sets `backup_kind = "raft_engine.kv"`, opens both kinds.
 
+The code compares two things. `machine` is a `MachineKind`, and says what the node runs. `log_kind` is a
+string, and says what the directory shows about the writer of its log. Both are defined in
+`types/machine_kind.py`. A start or a recovery raises `WrongDirectory` if `log_kind` is in `machine.refuses`.
+
 **The mark.** An empty log is marked with the kind of the node that starts on it. The mark is the file
 `log/kind`, so it moves with the log in a wipe and in its undo. It has one line without a checksum,
-`store` or `application`. A start or a recovery with the other kind of state machine raises
-`WrongDirectory`.
+`store` or `application`. A state machine accepts a log with its own mark without looking further.
 
-**Without a mark,** as in a log of an earlier release, the first matching row decides. The *data* is the
-newest snapshot if that is a full one, and otherwise the commands in the log (`format_of_data`).
+**Any other log** has the other mark, or none, as in an earlier release. The first matching row then decides
+(`_kind_of_log`). The *data* is the newest snapshot if that is a full one, and otherwise the commands in the
+log (`format_of_data`).
 
-    evidence                                                    refused for
-    the data has an application's format                        the store
-    `sm/served-class` names a class outside `raft_engine.kv`    the store
-    the store's format, and a database `sm/state-<n>.db`        every application
-    such a database alone                                       applications without files of their own
-    the store's format alone                                    replicated classes
-    none of these                                               no state machine
+    evidence                                                   `log_kind`       refused for
+    the data has an application's format                       `APPLICATION`    the store
+    the mark `application`                                     `APPLICATION`    the store
+    the mark `store`                                           `STORE`          every application
+    `sm/served-class` names a class outside `raft_engine.kv`   `APPLICATION`    the store
+    the store's format, and a database `sm/state-<n>.db`       `STORE`          every application
+    such a database alone                                      `DATABASE`       applications without files of their own
+    the store's format alone                                   `STORE_FORMAT`   replicated classes
+    none of these                                              ""               no state machine
 
 Each row refuses only the state machines that cannot have left this evidence. A refusal on mere
 suspicion could stop a whole cluster, because all its nodes have the same evidence.
@@ -39,7 +45,7 @@ from typing import Final
 from raft_engine.errors import StorageError, WrongDirectory
 from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.disk_store import newest_file
-from raft_engine.kv.operator_keys import MARK
+from raft_engine.kv.operator_keys import MARK as OPERATOR_KEYS_PREFIX
 from raft_engine.kv.stream import begins_stream
 from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY, DataDir
 from raft_engine.storage.files import Files, disk_errors
@@ -64,10 +70,10 @@ class KindGuard:
     def __init__(self, data_dir: DataDir) -> None:
         self.announced = ""
         self._data_dir = data_dir
-        self._is_unconfirmed = False
+        self._may_be_in_wrong_cluster = False
         """Whether the engine began with an empty log, and nothing has shown the cluster's kind since."""
 
-    def admit(self, kind: MachineKind) -> None:
+    def admit(self, machine: MachineKind) -> None:
         """Check and mark the open log, before an engine starts on it.
 
         Raises:
@@ -76,9 +82,9 @@ class KindGuard:
         """
         data_dir = self._data_dir
         is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
-        self._is_unconfirmed = is_empty
-        log_kind = _mark_empty_log(data_dir.path, kind) if is_empty else _check_and_mark_log(data_dir.path, kind)
-        self.announced = _kind_to_announce(kind, log_kind)
+        self._may_be_in_wrong_cluster = is_empty
+        log_kind = _mark_empty_log(data_dir.path, machine) if is_empty else _check_and_mark_log(data_dir.path, machine)
+        self.announced = _kind_to_announce(machine, log_kind)
 
     def why_refused(self, announced: str) -> str:
         """Return why a peer that reports the kind `announced` is refused, or "" if it is accepted.
@@ -86,14 +92,15 @@ class KindGuard:
         A peer that reports the same kind also confirms the cluster's kind, which ends the check in
         `on_bad_command`.
         """
-        if announced == self.announced:
-            self._is_unconfirmed = False
+        peer_kind, own_kind = announced, self.announced
+        if peer_kind == own_kind:
+            self._may_be_in_wrong_cluster = False
             return ""
-        if not self.announced:  # this node may work with both kinds
+        if not own_kind:  # this node may work with both kinds
             return ""
-        if announced not in _WORDS:  # the peer reports no kind, or one that this version does not know
+        if peer_kind not in _WORDS:  # the peer reports no kind, or one that this version does not know
             return ""
-        return f"it runs {_WORDS[announced]}, not {_WORDS[self.announced]}; give every member the same state machine"
+        return f"it runs {_WORDS[peer_kind]}, not {_WORDS[own_kind]}; give every member the same state machine"
 
     def on_bad_command(self) -> None:
         """Check the log when the store meets an entry that it cannot decode.
@@ -105,42 +112,44 @@ class KindGuard:
             WrongDirectory: The log has no data of the store.
         """
         path = self._data_dir.path
-        if self._is_unconfirmed and format_of_data(path) == APPLICATION:
-            write_mark(path, _NO_MARK)  # from now on, the contents decide
+        if self._may_be_in_wrong_cluster and format_of_data(path) == APPLICATION:
+            # The store marked the log when it was empty. That mark would hide the application's data from `check_kind`.
+            write_mark(path, _NO_MARK)
             check_kind(path, MachineKind.KEY_VALUE)  # raises the refusal that every later start gets too
-        self._is_unconfirmed = False
+        self._may_be_in_wrong_cluster = False
 
 
-def _mark_empty_log(path: Path, kind: MachineKind) -> str:
+def _mark_empty_log(path: Path, machine: MachineKind) -> str:
     """Claim an empty log for this state machine, and return the kind of the log.
 
-    A replicated class leaves the log unmarked, because its first entry shows its kind anyway. If the class
-    has joined a cluster of stores by mistake, a mark would make the store refuse the entries that it received.
+    A replicated class leaves the log unmarked, because its first entry shows its kind anyway. Suppose that
+    the class joins a cluster of stores by mistake, and the operator restarts the node as a store. The log
+    then holds the store's entries, but a mark `application` would make the store refuse it.
     """
-    write_mark(path, _NO_MARK if kind is MachineKind.REPLICATED else kind.mark)
-    return kind.mark
+    write_mark(path, _NO_MARK if machine is MachineKind.REPLICATED else machine.mark)
+    return machine.mark
 
 
-def _check_and_mark_log(path: Path, kind: MachineKind) -> str:
+def _check_and_mark_log(path: Path, machine: MachineKind) -> str:
     """Return what `check_kind` finds in a log with data, and mark the log if it has this state machine's kind."""
-    log_kind = check_kind(path, kind)
-    if log_kind == kind.mark:
-        write_mark(path, kind.mark)
+    log_kind = check_kind(path, machine)
+    if log_kind == machine.mark:
+        write_mark(path, machine.mark)
     return log_kind
 
 
-def _kind_to_announce(kind: MachineKind, log_kind: str) -> str:
+def _kind_to_announce(machine: MachineKind, log_kind: str) -> str:
     """Return the kind that a node reports to its peers, or "" if it may work with both kinds."""
-    if kind is MachineKind.KEY_VALUE:
+    if machine is MachineKind.KEY_VALUE:
         return STORE
-    if kind is MachineKind.BUILT_ON_STORE:
+    if machine is MachineKind.BUILT_ON_STORE:
         return ""
     if log_kind == STORE_FORMAT:  # this application uses the store's commands, so its peers may be stores
         return ""
     return APPLICATION
 
 
-def check_kind(path: Path, kind: MachineKind) -> str:
+def check_kind(path: Path, machine: MachineKind) -> str:
     """Check that this state machine may use the log in a data directory. Nothing is changed.
 
     Returns:
@@ -151,19 +160,30 @@ def check_kind(path: Path, kind: MachineKind) -> str:
         WrongDirectory: The log belongs to the other kind of state machine.
     """
     mark = _line_in(path / KIND_FILE)
-    if mark == kind.mark:
+    if mark == machine.mark:
         return mark
     data_format = format_of_data(path)
     served_class = _line_in(path / STATE_MACHINE_DIRECTORY / CLASS_FILE)
-    if data_format == APPLICATION:  # this outweighs the mark, which a store that joined by mistake may have left
-        log_kind = APPLICATION
-    elif mark in {STORE, APPLICATION}:
-        log_kind = mark
-    else:
-        log_kind = _kind_without_mark(path, data_format, served_class)
-    if log_kind in kind.refuses:
+    log_kind = _kind_of_log(path, mark, data_format, served_class)
+    if log_kind in machine.refuses:
         raise _wrong_directory(path, log_kind, served_class)
     return log_kind
+
+
+def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> str:
+    """Return the `log_kind` of the first matching row of the table in the module's docstring."""
+    if data_format == APPLICATION:  # this outweighs the mark, which a store that joined by mistake may have left
+        return APPLICATION
+    if mark in {APPLICATION, STORE}:
+        return mark
+    if served_class and not served_class.startswith("raft_engine.kv."):
+        return APPLICATION
+    has_database = _has_database(path)
+    if has_database and data_format == STORE_FORMAT:
+        return STORE
+    if has_database:
+        return DATABASE
+    return data_format  # the last two rows: `STORE_FORMAT`, or "" if there is no data
 
 
 def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirectory:
@@ -175,15 +195,6 @@ def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirec
         owner = _WORDS[STORE]
         hint = "give the application its own directory; to serve the store, leave out --state-machine"
     return WrongDirectory(f"this directory has the data of {owner}", path=str(path), hint=hint)
-
-
-def _kind_without_mark(path: Path, data_format: str, served_class: str) -> str:
-    """Return the kind that the other files of a data directory suggest."""
-    if served_class and not served_class.startswith("raft_engine.kv."):
-        return APPLICATION
-    if not _has_database(path):
-        return data_format
-    return STORE if data_format == STORE_FORMAT else DATABASE
 
 
 def format_of_data(path: Path) -> str:
@@ -215,8 +226,8 @@ def format_of_data(path: Path) -> str:
 
 def _format_of_snapshot(chunks: Iterator[bytes]) -> str:
     """Return `STORE_FORMAT` or `APPLICATION` for a full snapshot."""
-    # raftctl's own keys, which begin with `MARK`, may precede the state machine's data.
-    first = next((chunk for chunk in chunks if not chunk.startswith(MARK)), b"")
+    # raftctl's own keys may precede the state machine's data.
+    first = next((chunk for chunk in chunks if not chunk.startswith(OPERATOR_KEYS_PREFIX)), b"")
     return STORE_FORMAT if begins_stream(first) else APPLICATION
 
 

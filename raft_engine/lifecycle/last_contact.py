@@ -1,5 +1,7 @@
 """Periodically records a time up to which this node holds every acknowledged write.
 
+A recovery uses the record to estimate which writes may be missing (`storage/directory/last_contact`).
+
 A follower asks its leader for the end of the log, waits until its own log reaches that end, and
 records when it asked. A leader records when a quorum last answered it.
 """
@@ -63,8 +65,9 @@ async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
     if address is None:
         return None
     identity = data_dir.identity
+    # The reply to a bootstrap query includes the vote of the asked node, and the end of its log.
     reply = await ask(address.raft, BootstrapQuery(identity.cluster, PeerId(identity.node_id, identity.incarnation)))
-    of_leader = reply.recollection  # the leader's vote, and the end of its log
+    of_leader = reply.recollection
     if of_leader is None or of_leader.vote.term != own.term:
         return None
 

@@ -9,6 +9,10 @@ leader that adds the member.
 A member is *blank* until it takes part in a bootstrap or gets a log from a leader. It is *fenced* if it is
 excluded permanently, because its directory is an outdated copy or its cluster was replaced.
 
+If the first start fails, its caller decides whether the process goes on (`start_or_stay`). After a later start has
+failed, the process is running already, so the member itself reports any damage (`_start`). A member with damage
+*waits for a rebuild*: it has the alarm `cannot_start`, and plans no retry.
+
 Source: docs/internals/design.md; docs/rejoin.md.
 """
 
@@ -40,7 +44,7 @@ from raft_engine.lifecycle.kind_guard import KindGuard
 from raft_engine.lifecycle.known_starts import KnownStarts
 from raft_engine.lifecycle.last_contact import note_contacts
 from raft_engine.lifecycle.lost_snapshot import replace_lost_snapshots
-from raft_engine.lifecycle.moved_members import write_down
+from raft_engine.lifecycle.moved_members import commit_new_addresses
 from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
 from raft_engine.lifecycle.retries import Pauses, may_pass
 from raft_engine.lifecycle.stopped_status import StoppedStatus
@@ -152,7 +156,7 @@ class Member:
             lambda: self.data_dir.identity, self.data_dir.save_identity, self._on_start_request
         )
         self._tasks = Tasks()
-        self._restart: asyncio.Task[None] | None = None
+        self._forming_restart: asyncio.Task[None] | None = None
         """The restart of the engine that follows the forming of the cluster."""
         self.first = FirstMembers(
             data_dir=self.data_dir,
@@ -160,7 +164,7 @@ class Member:
             ask=self._ask,
             answer=self._responder.answer,
             init=self.init,
-            restarted=self._restarted,
+            restarted=self._wait_for_forming_restart,
             run=self._tasks.start,
         )
         self._starts = KnownStarts(self.data_dir, self._tasks.start)
@@ -168,7 +172,7 @@ class Member:
         self._copy = CopiedDirectory(self.data_dir, self._boots, self._ask)
         self._boots.on_refused = lambda _peer, why: self._fence(why)
         self._replaced = ReplacedClusters(self.data_dir, self._tasks.start, self._supersede)
-        self._cannot_start: tuple[Alarm, ...] = ()
+        self._rebuild_alarm: Alarm | None = None
         """The alarm about the damage that made the last start fail, until the files are replaced."""
         self._data_elsewhere = ""
         """A sentence that says where the data of this empty node seems to be, or ""."""
@@ -208,17 +212,26 @@ class Member:
             waiting.append(self._not_added())
         elif self.first.alarm is not None and self.bootstrap_state is not BootstrapState.STARTED:
             waiting.append(self.first.alarm)
-        return (*waiting, *self._cannot_start, *self._replaced.alarms(), *self._copy.alarms())
+        if self._rebuild_alarm is not None:
+            waiting.append(self._rebuild_alarm)
+        return (*waiting, *self._replaced.alarms(), *self._copy.alarms())
+
+    @property
+    def _waits_for_rebuild(self) -> bool:
+        return self._rebuild_alarm is not None
 
     @property
     def directory_alarms(self) -> tuple[Alarm, ...]:
-        """The alarm of an empty node whose data seems to be elsewhere, unless `alarms` has it already.
+        """The alarm of an empty node whose data seems to be elsewhere.
 
         It keeps raftctl from admitting the node, but does not by itself exclude the node or fail `open_raft`.
         """
-        is_raised = any(alarm.code == "data_elsewhere" for alarm in self.alarms)
-        if not self._data_elsewhere or is_raised or self.bootstrap_state is not BootstrapState.BLANK:
+        if any(alarm.code == "data_elsewhere" for alarm in self.alarms):
+            return ()  # `FirstMembers` has raised the same alarm, as `self.first.alarm`
+        if not self._data_elsewhere:
             return ()
+        if self.bootstrap_state is not BootstrapState.BLANK:
+            return ()  # the node is not empty any more
         return (Alarm("data_elsewhere", self._data_elsewhere, bootstrap.ELSEWHERE_HINT, self.me.node_id),)
 
     def _not_added(self) -> Alarm:
@@ -260,9 +273,9 @@ class Member:
         try:
             await self.start_raft()
         except RaftError as error:
-            damage = self._report_damage(error) if on_damage else None
-            waits_for_rebuild = bool(self._cannot_start)  # `_report_damage` may have just set this alarm
-            if not (waits_for_rebuild or may_pass(error)):
+            damage = self._wait_for_rebuild_if_damaged(error) if on_damage else None
+            can_be_put_right = self._waits_for_rebuild or may_pass(error)
+            if not can_be_put_right:
                 raise
             await self.stay_stopped()
             self._note_failed_start(error if damage is None else damage)
@@ -325,7 +338,7 @@ class Member:
             await self._keep_stopped()
             await in_thread(self.data_dir.check_barrier, recover_until)
             retired_to = await in_thread(self.data_dir.wipe, recover_until, reason)
-            self._cannot_start = ()
+            self._rebuild_alarm = None
         if self.last_metrics is not None:
             self.last_metrics = msgspec.structs.replace(
                 self.last_metrics,
@@ -349,7 +362,7 @@ class Member:
         async with self._lock:
             await self._keep_stopped()
             aside = await in_thread(self.data_dir.restore_retired, retired)
-            self._cannot_start = ()
+            self._rebuild_alarm = None
         if self.last_metrics is not None:
             self.last_metrics = msgspec.structs.replace(self.last_metrics, recovery=await self._stored_recovery())
         return aside
@@ -409,7 +422,7 @@ class Member:
         """Stop everything and release the directory."""
         self._is_closing = True
         self.first.cancel()
-        await self._restarted()
+        await self._wait_for_forming_restart()
         async with self._lock:
             self._end_retries()
             await self._stop("the node was shut down")
@@ -433,7 +446,7 @@ class Member:
         if self.raft is not None:
             return
         was_serving_status = await self._stopped.close()  # the engine needs the raft address
-        self._cannot_start = ()
+        self._rebuild_alarm = None
         try:
             await self._start_engine()
         except RaftError as error:
@@ -441,15 +454,19 @@ class Member:
                 await self._stopped.open()
             if not may_pass(error):
                 self._end_retries()
-            is_first_start = self.last_metrics is None
-            if is_first_start:  # the caller decides whether the process keeps running; see `start_or_stay`
+            if self._is_first_start:  # the caller decides whether the process keeps running; see `start_or_stay`
                 raise
-            damage = self._report_damage(error)  # the process keeps running, so its status has to show the damage
+            damage = self._wait_for_rebuild_if_damaged(error)
             if damage is None:
                 raise
             raise damage from error
 
-    def _report_damage(self, error: RaftError) -> Damaged | None:
+    @property
+    def _is_first_start(self) -> bool:
+        """Whether the process has never gone on without an engine. Both `_stop` and `stay_stopped` leave metrics behind."""
+        return self.last_metrics is None
+
+    def _wait_for_rebuild_if_damaged(self, error: RaftError) -> Damaged | None:
         """Set the alarm `cannot_start` if `error` is damage that only a rebuild of the node repairs.
 
         Returns:
@@ -462,7 +479,7 @@ class Member:
         if hint is None:
             return None
         detail = f"the engine of node {node_id} cannot start from its files: {error.detail}"
-        self._cannot_start = (Alarm("cannot_start", detail, hint, node_id),)
+        self._rebuild_alarm = Alarm("cannot_start", detail, hint, node_id)
         return with_hint(error, hint)
 
     async def _start_engine(self) -> None:
@@ -528,16 +545,16 @@ class Member:
         self._tasks.start(self._watch_directory(raft))
         self._tasks.start(replace_lost_snapshots(raft, self.data_dir, self.data_dir.snapshots))
         if moved:
-            self._tasks.start(self._write_down_moved(raft, moved))
+            self._tasks.start(self._commit_moved_addresses(raft, moved))
         self._tasks.start(note_contacts(raft, self.data_dir, self._ask))
         if not self.identity.cluster_id:
             self._tasks.start(self._join(raft))
         if self.identity.copied and not self.identity.fenced:
             self._tasks.start(self._confirm_copy(raft))
 
-    async def _write_down_moved(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
+    async def _commit_moved_addresses(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         with contextlib.suppress(RaftError):  # if the engine ends, the next start continues this work
-            await write_down(raft, moved)
+            await commit_new_addresses(raft, moved)
             self._moved.clear()  # a later move is recorded only in the configuration
             await in_thread(write_moved, self.data_dir.path, {}, Files())
 
@@ -616,8 +633,12 @@ class Member:
     # -- starts that no caller waits for -----------------------------------------------------------
 
     def restart(self, halted: Raft) -> None:
-        """Begin to restart a halted engine, unless it ends first."""
-        self._tasks.start(self._start_again(halted, "its data can be read again"))
+        """Begin to restart a halted engine, unless it ends first.
+
+        An engine *halts* if its state machine is damaged or cannot be read: it applies no more entries, but still votes.
+        The scrub calls this method once the data can be read again.
+        """
+        self._tasks.start(self._replace_engine(halted, "its data can be read again"))
 
     def _plan_retry(self) -> None:
         if may_pass(self._error):
@@ -626,14 +647,14 @@ class Member:
     async def _retry_after(self, pause_s: float) -> None:
         logger.warning("the engine will try to start again in %g s", pause_s)
         await asyncio.sleep(pause_s)
-        await self._start_again(None, "its disk may work again")
+        await self._replace_engine(None, "its disk may work again")
 
     def _end_retries(self) -> None:
         """Call off the planned start. The caller holds the lock, so no start is interrupted."""
         if self._retry is not None and self._retry is not asyncio.current_task():
             self._retry.cancel()
 
-    async def _start_again(self, old: Raft | None, why: str) -> None:
+    async def _replace_engine(self, old: Raft | None, why: str) -> None:
         """Replace the engine `old` with a new one, unless it was stopped or replaced meanwhile.
 
         `old` is None if no engine runs. Nothing is started after a failure that is not transient.
@@ -653,7 +674,8 @@ class Member:
         """Give a new engine the runtime flags of the previous one, so that a drained node stays drained."""
         if self.raft is None or self.last_metrics is None:
             return
-        if self.engine_starts > 1:  # before the first engine, `last_metrics` comes from `stay_stopped`
+        had_previous_engine = self.engine_starts > 1  # otherwise `last_metrics` comes from `stay_stopped`
+        if had_previous_engine:
             self.raft.set_runtime_flags(self.last_metrics.runtime_flags)
 
     def _note_failed_start(self, error: Exception) -> None:
@@ -662,7 +684,7 @@ class Member:
         name_node(error, self.me.node_id)
         logger.critical("the engine cannot start: %s", error)
         alarms: tuple[Alarm, ...]
-        if self._cannot_start:  # damage has its own alarm, and waits for a rebuild instead of a retry
+        if self._waits_for_rebuild:  # the damage has its own alarm, and needs no retry
             self._error = None
             alarms = ()
         else:
@@ -701,23 +723,25 @@ class Member:
     async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
         """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker.
 
-        What this node knows of the asker is its *recollection*. An asker on a copied directory may *claim* that its
-        present boot takes part instead of the original (`copied_directory`). It takes a recollection as consent to
-        that claim, so a recollection is sent only after the claim is durable.
+        That knowledge is the field `recollection` of the reply. A node on a copied directory uses such a query to ask
+        whether it may replace the original (`request.claims`, see `copied_directory`). It treats any reply with that
+        field as a yes. So the field is included only after its claim is stored on disk.
         """
         if not isinstance(request, BootstrapQuery) or request.asker is None:
             return msgspec.structs.replace(self._responder.answer(request), machine_kind=self.kind.announced)
-        may_recollect = True
         if request.claims is not None:
-            may_recollect = await self._starts.let_take_part(request.asker, request.claims)
-        reply = self._responder.answer(request)
-        if not may_recollect or self.raft is None:
+            is_claim_stored = await self._starts.let_take_part(request.asker, request.claims)
+            if not is_claim_stored:
+                return self._responder.answer(request)
+        return self._with_recollection(self._responder.answer(request), request.asker)
+
+    def _with_recollection(self, reply: BootstrapReply, asker: PeerId) -> BootstrapReply:
+        """Add what the engine knows of `asker`, and whether it admits the asker. Without an engine, nothing is added."""
+        if self.raft is None:
             return reply
         metrics = self.raft.metrics()
-        recollection = self._copy.recollect(request.asker, metrics)
-        return msgspec.structs.replace(
-            reply, recollection=recollection, admits=admits(metrics, self.raft.config, request.asker)
-        )
+        recollection = self._copy.recollect(asker, metrics)
+        return msgspec.structs.replace(reply, recollection=recollection, admits=admits(metrics, self.raft.config, asker))
 
     # -- joining -----------------------------------------------------------------------------------
 
@@ -755,7 +779,7 @@ class Member:
         """
         members = {node_id: self.tls.secured(address) for node_id, address in members.items()}
         await bootstrap.initialise(self.identity.cluster, self.me.node_id, members, self._ask, self.first.data_elsewhere)
-        await self._restarted()
+        await self._wait_for_forming_restart()
 
     async def abort_init(self) -> list[NodeId]:
         """Discard a preparation that was never started, and return the members that did not answer.
@@ -806,10 +830,10 @@ class Member:
         raise OlderMemberError(PeerId(reply.node_id, reply.incarnation))
 
     def _on_start_request(self) -> None:
-        self._restart = self._tasks.start(self._restart_engine())
+        self._forming_restart = self._tasks.start(self._restart_after_forming())
         self.first.start_requested.set()
 
-    async def _restart_engine(self) -> None:
+    async def _restart_after_forming(self) -> None:
         """Replace the engine of a blank member with one whose log has the first configuration."""
         await asyncio.sleep(REPLY_FLUSH_S)
         # A start that is under way may have opened its log before the cluster was formed. The lock waits for that
@@ -817,9 +841,9 @@ class Member:
         async with self._lock:
             blank_engine = self.raft
         if blank_engine is not None:
-            await self._start_again(blank_engine, "the cluster has just been formed")
+            await self._replace_engine(blank_engine, "the cluster has just been formed")
 
-    async def _restarted(self) -> None:
+    async def _wait_for_forming_restart(self) -> None:
         """Return when the engine runs with the first configuration."""
-        if self._restart is not None:
-            await asyncio.shield(self._restart)
+        if self._forming_restart is not None:
+            await asyncio.shield(self._forming_restart)

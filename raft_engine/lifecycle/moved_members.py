@@ -19,7 +19,7 @@ logger = logging.getLogger("raft_engine.node")
 RETRY_S = 1.0
 
 
-async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
+async def commit_new_addresses(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
     """Return when the newest configuration has all new addresses, and is committed.
 
     While this node leads, it proposes the change itself. A moved node that is no longer a member is ignored.
@@ -34,7 +34,8 @@ async def write_down(raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
         differing: dict[int, NodeAddress] = {
             node_id: address for node_id, address in moved.items() if node_id in nodes and nodes[node_id] != address
         }
-        if nodes and not differing and metrics.membership == metrics.committed_membership:
+        is_configuration_known = bool(nodes)
+        if is_configuration_known and not differing and metrics.membership == metrics.committed_membership:
             logger.info("the cluster's membership now has the new addresses of node %s", ", ".join(map(str, sorted(moved))))
             return
         if raft.is_leader and differing:

@@ -79,8 +79,8 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
     """Lock the data directory, and complete a replacement that was interrupted.
 
     Args:
-        joins: The id of a cluster that the node will join. The node may need a different node id
-            there than in its old cluster.
+        joins: The id of a cluster that the node will join, or "" if it joins none. The node may need a
+            different node id there than in its old cluster.
 
     Raises:
         StorageError: The data cannot be read or used.
@@ -95,18 +95,26 @@ def locked(site: Site, *, joins: str = "") -> Iterator[Locked]:
             finish_replacement(path, _FILES)
             identity = load_identity(path, _FILES)
             if identity is not None:
-                check_belongs(identity, path, site.cluster, _expected_node_id(site, identity, joins))
+                _check_is_own_directory(site, identity, joins)
             yield Locked(identity, last_replaced(path, identity, _FILES), was_interrupted)
         finally:
             lock.release()
 
 
-def _expected_node_id(site: Site, identity: Identity, joins: str) -> NodeId:
-    """Return the node id that the directory must have. Only a node that has yet to join a cluster may change its id."""
+def _check_is_own_directory(site: Site, identity: Identity, joins: str) -> None:
+    """Check the cluster's name in a directory's identity, and the node id unless the node may change it."""
+    if _may_change_node_id(identity, joins):
+        check_belongs(identity, site.directory, site.cluster, identity.node_id)  # only the cluster's name can differ
+    else:
+        check_belongs(identity, site.directory, site.cluster, site.node_id)
+
+
+def _may_change_node_id(identity: Identity, joins: str) -> bool:
+    """Return whether the node is about to join a cluster in which it has not yet voted or acknowledged an entry."""
     if not joins:
-        return site.node_id
+        return False
     is_member_already = identity.cluster_id == joins and identity.has_promised
-    return site.node_id if is_member_already else identity.node_id
+    return not is_member_already
 
 
 @contextmanager
@@ -197,13 +205,14 @@ def _check_state_kind(backup: BackupDescription, kind: StateKind, name: str) -> 
 
 
 def _identity_for_restore(site: Site, identity: Identity | None) -> Identity:
-    """Return the node's identity after a restore, without the fields that name the new cluster and the replaced one.
+    """Return the identity with which the node continues after a restore.
 
-    A blank node, which has never voted or acknowledged an entry, keeps its identity, because other nodes may know
-    its starts. Any other node gets a new incarnation.
+    A node that has voted or acknowledged an entry gets a new incarnation. A blank node has nothing to
+    forget, and keeps the identity under which its peers may have recorded its boots.
     """
     if identity is None or identity.has_promised:
         return Identity(site.cluster, site.node_id, new_incarnation(_FILES))
+    # These two fields serve to detect copies, and describe the files that the restore replaces.
     return msgspec.structs.replace(identity, hard_state_created_at="", ended_in_order=False)
 
 
@@ -216,7 +225,7 @@ def _base_after(ends: list[LogId], node_id: NodeId) -> LogId:
 
 
 def _replaced_by_backup(backup: BackupDescription, identity: Identity | None) -> ReplacedCluster:
-    """Describe the cluster of a backup, with the starts of its members that this node knows."""
+    """Describe the cluster of a backup, with the boots of its members that this node knows."""
     known = () if identity is None else identity.known
     boots = tuple(KnownBoot(peer.node_id, peer.incarnation, peer.boot) for peer in known)
     return ReplacedCluster(backup.cluster_id, boots, backup.last_log_id)
@@ -341,7 +350,7 @@ def follow_plan(
 
 
 def _replaced_by_plan(plan: RecoveryPlan) -> ReplacedCluster:
-    """Describe the old cluster of a plan, with the starts of its members that the plan lists."""
+    """Describe the old cluster of a plan, with the boots of its members that the plan lists."""
     boots = tuple(
         KnownBoot(NodeId(start.node_id), Incarnation(start.incarnation), Boot(start.number, start.name))
         for start in plan.starts

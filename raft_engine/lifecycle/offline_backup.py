@@ -111,8 +111,8 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
 
 
 def _identity_of(directory: Path, files: Files) -> Identity:
-    """Return the identity. Data that a wipe has retired has no identity of its own, so the identity
-    comes from the node's directory, which contains that data.
+    """Return the identity. A wipe moves the old data into a subdirectory that has no identity of its
+    own. For such data, the identity comes from the parent directory.
 
     Raises:
         StorageError: There is no identity.

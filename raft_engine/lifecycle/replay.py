@@ -57,7 +57,7 @@ class _Origin(enum.IntEnum):
     """The state machine's files. They are copied only if a snapshot and the log do not reach as far."""
     SNAPSHOT = 2
     """A full snapshot or, with `NO_SNAPSHOT`, the empty state."""
-    POINT = 3
+    FILES_AT_POINT = 3
     """The state machine's files, if the newest snapshot is a point and so has no data of its own."""
     RECEIVED = 4
     """A leader's database file that was not yet installed."""
@@ -126,11 +126,12 @@ def replay(
 
 def _has_expected_end(state: Replayed, expected: LogId) -> bool:
     """Return whether the state fits a log that is expected to end with the entry `expected`."""
-    if state.last > expected:
-        # A log counts as ended at a damaged entry, so a state machine on disk may be ahead of its log.
-        # That state is accepted. It is wrong only if the log itself has led beyond `expected`.
-        return state.last != state.log_end
-    return state.last == expected
+    if state.last <= expected:
+        return state.last == expected
+    # The state is past `expected`. If the log reaches that far too, it does not end where the caller expects.
+    # Otherwise the state machine's files are merely ahead of the readable log, which damage may have cut short.
+    log_reaches_as_far = state.log_end == state.last
+    return not log_reaches_as_far
 
 
 @contextmanager
@@ -161,6 +162,7 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
         beginnings.append(from_files)
     # The log cannot continue a beginning that ends before the last purged entry.
     continuable = [beginning for beginning in beginnings if beginning.entry >= purged]
+    _raise_if_newer_format(report)
     beginning = _best_beginning(continuable, log_end, report, skip_damaged=skip_damaged)
     gaps = _copy_files(path, scratch, beginning.origin, report)
     with kind.open(scratch) as machine:
@@ -185,20 +187,24 @@ def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report
 
     Raises:
         Damaged: There is no state to read.
-        NewerFormat: A later version wrote a part of the directory.
     """
 
     def reach(beginning: _Beginning) -> LogId:
         return max(beginning.entry, log_end)
 
-    _refuse_newer_format(report)
-    allowed = [beginning for beginning in beginnings if skip_damaged or beginning.origin is not _Origin.SALVAGED]
-    best = max(allowed, key=lambda beginning: (reach(beginning), beginning.origin, beginning.entry), default=None)
-    if best is None or reach(best) == BEFORE_LOG:  # nothing is left, or only the empty state
-        _refuse_damaged_data(report, could_salvage=allowed != beginnings)
-    if best is None:
+    def rank(beginning: _Beginning) -> tuple[LogId, _Origin, LogId]:
+        return reach(beginning), beginning.origin, beginning.entry
+
+    intact = [beginning for beginning in beginnings if beginning.origin is not _Origin.SALVAGED]
+    could_salvage = not skip_damaged and len(intact) < len(beginnings)
+    allowed = beginnings if skip_damaged else intact
+    if not allowed:
+        _raise_if_damaged(report, could_salvage=could_salvage)
         message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
         raise Damaged(message, path=report["path"], hint=REBUILD_NODE_HINT)
+    best = max(allowed, key=rank)
+    if reach(best) == BEFORE_LOG:  # the empty state is accepted only from an undamaged directory
+        _raise_if_damaged(report, could_salvage=could_salvage)
     return best
 
 
@@ -210,7 +216,7 @@ def _copy_files(path: Path, scratch: Path, origin: _Origin, report: Report) -> G
         scratch.mkdir(exist_ok=True)
         with opened_view(directory / name, verify=False) as view:
             return salvage(view, scratch / name)
-    if origin in {_Origin.FILES, _Origin.POINT}:
+    if origin in {_Origin.FILES, _Origin.FILES_AT_POINT}:
         _copy_tree(directory, scratch)
     return None
 
@@ -268,23 +274,32 @@ def _file_beginning(path: Path, report: Report, snapshots: list[SnapshotMeta], *
             return _Beginning(_Origin.RECEIVED, newest.last_log_id, newest)
         # An application's files cannot be inspected, so only the point says how far they reach.
         if not is_store and newest.snapshot_id in _intact_snapshot_ids(report):
-            return _Beginning(_Origin.POINT, newest.last_log_id)
+            return _Beginning(_Origin.FILES_AT_POINT, newest.last_log_id)
+    return _database_beginning(report, is_at_point=newest.is_point)
+
+
+def _database_beginning(report: Report, *, is_at_point: bool) -> _Beginning | None:
+    """Return the beginning that consists of the key-value store's database, if any of it can be read.
+
+    Args:
+        is_at_point: Whether the newest snapshot is a point.
+    """
     database = report["state_machine"]
     if database is None or not database["is_salvageable"]:
         return None
     applied = log_id_in(database["applied"])
     if "keys" not in database:  # only an intact database is reported with its number of keys
         return _Beginning(_Origin.SALVAGED, applied)
-    return _Beginning(_Origin.POINT if newest.is_point else _Origin.FILES, applied)
+    return _Beginning(_Origin.FILES_AT_POINT if is_at_point else _Origin.FILES, applied)
 
 
-def _refuse_newer_format(report: Report) -> None:
+def _raise_if_newer_format(report: Report) -> None:
     for problem in report["problems"]:
         if problem["kind"] == Kind.NEWER_FORMAT.value:
             raise NewerFormat(problem["message"], path=problem["path"], offset=problem["offset"])
 
 
-def _refuse_damaged_data(report: Report, *, could_salvage: bool) -> None:
+def _raise_if_damaged(report: Report, *, could_salvage: bool) -> None:
     """Raise the last problem of the report as `Damaged`, if there is one. A lost vote does not count."""
     problems = [problem for problem in report["problems"] if problem["kind"] != Kind.LOST_VOTE.value]
     if problems:
@@ -314,21 +329,21 @@ def _apply(apply: Callable[[list[Entry]], object], reached: LogId, entries: Iter
     return list(term_ends.values())
 
 
-def _entries_after(path: Path, end: LogId, purged: LogId, files: Files) -> Iterator[Entry]:
-    """Yield the entries that continue a state whose last entry is `end`.
+def _entries_after(path: Path, reached: LogId, purged: LogId, files: Files) -> Iterator[Entry]:
+    """Yield the entries that continue a state whose last entry is `reached`.
 
     There are none if the log has another entry at that index. The entries end before the first one
     that cannot be read, which the inspection has already reported.
     """
-    if purged.index == end.index and purged != end:
-        return  # a start would reset the log to the snapshot
+    if purged.index == reached.index and purged != reached:
+        return  # the log was purged at another entry with this index, so it belongs to another history
     with suppress(Damaged, OSError):
-        entries = entries_in(path, end.index, files=files)
-        if purged.index < end.index:
-            at_end = next(entries, None)
-            if at_end is None or at_end.log_id != end:
+        entries = entries_in(path, reached.index, files=files)
+        if purged.index < reached.index:
+            in_log = next(entries, None)
+            if in_log is None or in_log.log_id != reached:
                 return
-        for index, entry in enumerate(entries, end.index + 1):
+        for index, entry in enumerate(entries, reached.index + 1):
             if entry.index != index:
                 return  # a segment is missing
             yield entry

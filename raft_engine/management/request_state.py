@@ -37,7 +37,7 @@ class RequestState(msgspec.Struct):
         certificate: The client's certificate, if the connection has one.
         trust: The TLS settings under which the connection was accepted; None in a mounted endpoint.
         arriving: The request's body, while the request is being handled.
-        fields: The headers; None if they could not be read.
+        fields: The headers; None if they could not be read. A route uses `headers`, which is never None.
         proxy: The address of the trusted proxy that the request came through.
         route: The route under which the metrics count the request.
         role: The highest role for which the request was admitted; None before it was admitted.

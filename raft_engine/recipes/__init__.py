@@ -35,8 +35,8 @@ __all__ = [
 
 # Programs and stored names may use the paths that these modules had up to 0.4.0. The imports above
 # have loaded all of them.
-_RENAMED = {"hints": "annotations", "conforming": "coercion", "encoding": "plain", "conversion": "from_plain"}
-for _old in ("exact", "kinds", "fields", "names", *_RENAMED):
-    _module = sys.modules[f"{__name__}.values.{_RENAMED.get(_old, _old)}"]
+_NEW_NAME_BY_OLD = {"hints": "annotations", "conforming": "coercion", "encoding": "plain", "conversion": "from_plain"}
+for _old in ("exact", "kinds", "fields", "names", *_NEW_NAME_BY_OLD):
+    _module = sys.modules[f"{__name__}.values.{_NEW_NAME_BY_OLD.get(_old, _old)}"]
     globals()[_old] = _module
     sys.modules[f"{__name__}.{_old}"] = _module

@@ -47,7 +47,7 @@ def readers(state: State, among: Collection[str] | None = None) -> dict[str, lis
         for name in used_by_commands(state.machine.__class__, command, deep=True).consulted:
             if among is None or name in among:
                 by_attribute.setdefault(name, []).append(command)
-    return {name: commands for name, commands in by_attribute.items() if state.tracker.differs_from_first(name)}
+    return {name: commands for name, commands in by_attribute.items() if state.tracker.is_hidden_by_setting_aside(name)}
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:

@@ -222,7 +222,7 @@ class State:
 
     def values(self) -> dict[str, Any]:
         """Return the attributes that a snapshot has."""
-        return {**self.declared(), **self.tracker.undeclared(self.programs.attributes)}
+        return {**self.declared(), **self.tracker.collect_undeclared(self.programs.attributes)}
 
     def declared(self) -> dict[str, Any]:
         return {name: getattr(self.machine, name) for name in sorted(self.types) if hasattr(self.machine, name)}

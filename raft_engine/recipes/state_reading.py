@@ -74,7 +74,7 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
         sessions.replace(values[SESSIONS])
     versions = msgspec.convert(dict(values[VERSIONS]), dict[int, int])
     stored_attributes = {name: value for name, value in values.items() if not name.startswith("-")}
-    restored_attributes = state.tracker.completed(stored_attributes)
+    restored_attributes = state.tracker.with_missing_reset(stored_attributes)
 
     # All data is decoded, so the state can be replaced now.
     state.programs = values.get(PROGRAMS, Programs())

@@ -41,6 +41,14 @@ COMPARED_BYTES_MAX: Final = 1024
 """The size up to which a value is compared before and after each command that reads it."""
 _COLLECTIONS: Final = (dict, list, set, deque)
 
+_Encoding = list[bytes] | Exception
+"""The result of encoding an attribute. There are three cases:
+
+- A list with content is the encoded value.
+- An empty list means that the attribute is absent.
+- An exception says why the value cannot be stored.
+"""
+
 logger = logging.getLogger("raft_engine.recipes")
 
 
@@ -50,6 +58,7 @@ class Tracker:
     Attributes:
         first: The encoded first value of each attribute that can be stored. An empty list means
             that the attribute did not exist.
+        names: The registry through which classes and functions are encoded by name.
         used: The attributes that are state: the declared ones, and those that commands use.
         unstorable: Why the other first values cannot be stored.
         factories: The factories of the first values that are a `defaultdict`.
@@ -65,11 +74,15 @@ class Tracker:
         self._declared = declared
         self.names = names
         self._vars = vars(machine)
+
+        # The first values.
         self.first: dict[str, list[bytes]] = {}
         self.factories: dict[str, FunctionType] = {}
         self.unstorable: dict[str, Exception] = {}
         self._first_copies: dict[str, Any] = {}
         """Copies of the first values in `unstorable`, as far as they can be copied."""
+
+        # What commands and snapshots have shown so far.
         self._left_out: set[str] = set()
         """The used attributes that the latest snapshot could not store."""
         self._filled: set[str] = set()
@@ -77,11 +90,13 @@ class Tracker:
         self._has_run = False
         """Whether any command has begun on this object."""
         self._warned: set[str] = set()
-        self._aside: Collection[str] = ()
+
+        # The running command. These are empty between two commands.
+        self._set_aside: Collection[str] = ()
         """The attributes that are set aside for the current command (see `command`)."""
-        self._kept: dict[str, Any] = {}
+        self._real_values: dict[str, Any] = {}
         """The real values of the attributes that are set aside for the current command."""
-        self._encodings_at_read: dict[str, list[bytes] | Exception] = {}
+        self._encodings_at_read: dict[str, _Encoding] = {}
         """The unused attributes that the current command has read, directly or through `vars(self)`,
         each with its encoded value at that moment. A comparison afterwards shows whether it changed.
         """
@@ -96,21 +111,31 @@ class Tracker:
         """The undeclared attributes that commands assign."""
         mutable_and_read = self._mutable & uses.own_read
         self.used = {*declared, *self._assigned, *mutable_and_read}
-        self._named = frozenset(self.used)
+        self._known_state = frozenset(self.used)
         """The attributes that the annotations or the bytecode show to be state. Only a problem with one
         of these keeps the node from starting, because 0.4.0 started despite problems with the others.
         """
         self._not_yet_filled = {*self._mutable, *machine.raft_local}
         """The candidates for `_filled`, whose sizes are compared before and after each command."""
-        self._assigned_elsewhere = self._vars.keys() - undeclared
-        """The attributes that the engine or the process assigns, perhaps while a command runs."""
+        self._not_compared = self._vars.keys() - undeclared
+        """The attributes in which `command` looks for no assignments. These are the declared ones, which are state
+        anyway, and those that the engine or the process assigns, perhaps while a command runs.
+        """
 
-        for name in (*declared, *sorted(undeclared & self.used), *sorted(undeclared - self.used)):
+        self._record_first_values(undeclared)
+        self._watch_unused_mutables()
+
+    def _record_first_values(self, undeclared: set[str]) -> None:
+        """Record the first values in a fixed order: the declared attributes, the other state, and then the rest."""
+        undeclared_state = sorted(undeclared & self.used)
+        unused = sorted(undeclared - self.used)
+        for name in (*self._declared, *undeclared_state, *unused):
             self._record_first(name)
 
-        # A command may change an unused mutable value in place, which only a read of it gives away.
+    def _watch_unused_mutables(self) -> None:
+        """Have reads of unused mutable values reported. Only the read gives away that a command may change one in place."""
         if mutable_and_unused := self._mutable - self.used:
-            watched_names = _watch_reads(machine.__class__)
+            watched_names = _watch_reads(self._machine.__class__)
             watched_names.update(mutable_and_unused)
 
     def may_be_state(self, name: str) -> bool:
@@ -146,7 +171,7 @@ class Tracker:
         self.unstorable[name] = error
         if (copy := copy_of(value)) is not None:
             self._first_copies[name] = copy
-        if name not in self._named:
+        if name not in self._known_state:
             return
         if isinstance(error, CannotKeep) and changes_with_use(error.value):
             raise self._cannot_keep(name, error)
@@ -159,19 +184,19 @@ class Tracker:
         except AttributeError:
             return ABSENT
 
-    def _encoded(self, name: str) -> list[bytes] | Exception:
-        """Return the encoded value of an attribute, an empty list if it is absent, or the error that encoding raised."""
+    def _encoded(self, name: str) -> _Encoding:
+        """Encode the present value of an attribute. See `_Encoding` for the three kinds of result."""
         value = self._value(name)
         try:
             return [] if value is ABSENT else encoded(value, self.names)
         except (CannotKeep, RuntimeError) as error:  # another thread that changes the value causes a `RuntimeError`
             return error
         except Exception as error:
-            if name in self._named:
+            if name in self._known_state:
                 raise
             return error  # an object that only the process uses, such as a proxy, may raise anything
 
-    def _encoded_for_snapshot(self, name: str) -> list[bytes] | Exception:
+    def _encoded_for_snapshot(self, name: str) -> _Encoding:
         """Return the same as `_encoded`, except that an attribute in `unstorable` keeps its error, whatever it holds."""
         return self.unstorable.get(name) or self._encoded(name)
 
@@ -185,7 +210,7 @@ class Tracker:
         """Return whether the attribute has a first value that can be stored, and still has that value."""
         return bool(self.first.get(name)) and self._encoded(name) == self.first[name]
 
-    def differs_from_first(self, name: str) -> bool:
+    def is_hidden_by_setting_aside(self, name: str) -> bool:
         """Return whether a command would see another value if the attribute were set aside."""
         if name not in self.used or name in self.unstorable:
             return False
@@ -205,10 +230,14 @@ class Tracker:
 
     # -- snapshots ---------------------------------------------------------------------------------
 
-    def undeclared(self, settled: Collection[str]) -> dict[str, Any]:
-        """Return the values of the undeclared attributes that belong in a snapshot, and note those left out for `doubt`.
+    def collect_undeclared(self, settled: Collection[str]) -> dict[str, Any]:
+        """Return the values of the undeclared attributes that belong in a snapshot.
 
-        These are the used attributes that have changed, or whose first value the log has `settled`.
+        These are the used attributes that have changed, or that are settled. One that cannot be stored is left out with
+        a warning, and is remembered until the next snapshot, so that the method `doubt` can name it.
+
+        Args:
+            settled: The attributes on whose first value the cluster has agreed (see `first_values.py`).
 
         Raises:
             CannotKeep: One of them holds data and cannot be stored.
@@ -247,9 +276,11 @@ class Tracker:
         if name in self._filled:
             return True
         first = self.first_value(name)
+        # A function in an attribute is normally a callback that the process installs, and is not data. But if a command
+        # has assigned it, the choice of the function is data. A copy of a function is the same object, so `is` works.
         is_replaced = name in self._assigned and value is not first
         if is_replaced and (callable(value) or callable(first)):
-            return True  # a command has chosen the function, so it is no callback of the process
+            return True
         return differs_in_data(first, value)
 
     def _lacks_first_value(self, name: str) -> bool:
@@ -282,18 +313,20 @@ class Tracker:
             self._warned.add(text)
             logger.warning("%s; %s", text, attributes.LOCAL_HINT)
 
-    def completed(self, values: dict[str, Any]) -> dict[str, Any]:
+    def with_missing_reset(self, values: dict[str, Any]) -> dict[str, Any]:
         """Return the `values` of a snapshot, together with first values that reset the used attributes that it lacks."""
         first_values = {}
         for name in self.used - values.keys():
             if self._lacks_first_value(name):
                 continue  # there is no value to reset it to
-            if name in self._declared or self._has_changed(name):
+            if name in self._declared or self._needs_reset(name):
                 first_values[name] = self.first_value(name)
         return values | first_values
 
-    def _has_changed(self, name: str) -> bool:
-        """Return whether an attribute differs from its first value, or may do so if it cannot be encoded."""
+    def _needs_reset(self, name: str) -> bool:
+        """Return whether a restore must reset an attribute: it differs from its first value, or it cannot be encoded and
+        may hold data.
+        """
         encoding = self._encoded_for_snapshot(name)
         if isinstance(encoding, list):
             return encoding != self.first.get(name)
@@ -314,10 +347,10 @@ class Tracker:
                 at which each node was upgraded.
         """
         self._has_run = True
-        self._aside = aside
+        self._set_aside = aside
         for name in self.used.intersection(aside):
             self._use(name)
-        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._assigned_elsewhere}
+        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._not_compared}
         sizes_before = {name: self._size(name) for name in self._not_yet_filled}
         try:
             yield
@@ -329,27 +362,30 @@ class Tracker:
                     self._not_yet_filled.remove(name)
 
             # Find the assignments through `vars(self)`, which `__setattr__` has not seen.
-            unused = self._vars.keys() - self._assigned_elsewhere - self.used
+            unused = self._vars.keys() - self._not_compared - self.used
             changed = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
-            changed -= self._assigned_elsewhere  # again, as another thread may just have assigned an attribute
+            changed -= self._not_compared  # again, as another thread may just have assigned an attribute
 
             # Find the values that the command has read and then changed in place.
-            changed |= {
+            changed_in_place = {
                 name
                 for name, encoding in self._encodings_at_read.items()
                 if isinstance(encoding, list) and encoding != self._encoded(name)
             }
+            changed |= changed_in_place
 
-            # The changed attributes become state. Each was unused so far, so its first value counts as its real value.
+            # The changed attributes become state.
             for name in filter(self.may_be_state, changed - self.used):
                 self.used.add(name)
                 if name in aside:
-                    self._kept[name] = self.first_value(name)
+                    # No earlier command has changed this attribute, so undoing this command means going back
+                    # to the first value.
+                    self._real_values[name] = self.first_value(name)
 
             # Undo the changes to the attributes that were set aside.
-            self.assign(self._kept)
-            self._aside = ()
-            self._kept = {}
+            self.assign(self._real_values)
+            self._set_aside = ()
+            self._real_values = {}
             self._encodings_at_read = {}
 
     def _size(self, name: str) -> int:
@@ -359,16 +395,16 @@ class Tracker:
     def _use(self, name: str) -> None:
         """Count an attribute as state. If it is set aside, replace its value by the first value for this command."""
         self.used.add(name)
-        if name in self._aside and name not in self.unstorable:
-            if name not in self._named:
+        if name in self._set_aside and name not in self.unstorable:
+            if name not in self._known_state:
                 self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
-            self._kept[name] = self._value(name)
+            self._real_values[name] = self._value(name)
             self.assign({name: self.first_value(name)})
 
     def note_assignment(self, name: str) -> None:
         """Note that any thread is about to assign an attribute that is not in `used`."""
         if self._machine.applying_thread != get_ident():
-            self._assigned_elsewhere.add(name)
+            self._not_compared.add(name)
         elif self.may_be_state(name):
             self._assigned.add(name)
             self._use(name)
@@ -388,7 +424,7 @@ class Tracker:
         encoding = self._encodings_at_read.get(name) or self._encoded(name)  # the command's first read counts
         self._encodings_at_read[name] = encoding
         can_be_compared = isinstance(encoding, list) and sum(map(len, encoding)) <= COMPARED_BYTES_MAX
-        if name in self._aside or not can_be_compared:
+        if name in self._set_aside or not can_be_compared:
             self._use(name)
 
 

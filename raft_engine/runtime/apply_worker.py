@@ -34,7 +34,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
@@ -46,7 +45,7 @@ from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.io_threads import IoThreads, off_the_loop
 from raft_engine.runtime.state_machine_errors import (
     SnapshotFailed,
-    raise_state_machine_error,
+    panic_if_machines_own,
     snapshot_errors,
     state_machine_errors,
     with_snapshot_errors,
@@ -202,7 +201,11 @@ class ApplyWorker:
     # -- applying ----------------------------------------------------------------------------------
 
     def _apply_next_piece(self, command: Apply) -> None:
-        """Apply the next few entries of `command`, or begin to read them from the log."""
+        """Apply the next few entries of `command`, or begin to read them from the log.
+
+        The piece is applied on the event loop if possible, and otherwise in a thread. The command stays queued until
+        its last piece is applied.
+        """
         after = self._applied.index
         assert after >= command.after, f"a gap: applied up to {after}, the next entries begin after {command.after}"
         if after >= command.upto.index:
@@ -210,6 +213,7 @@ class ApplyWorker:
             # entries.
             self._queue.popleft()
             return
+
         upto = min(command.upto.index, after + PIECE_ENTRIES)
         if self._read_ahead:
             piece = _first_piece(self._read_ahead)
@@ -219,6 +223,7 @@ class ApplyWorker:
         else:
             self._read_ahead_in_thread(after, upto)
             return
+
         if self._may_take_long() or self._gate.locked():  # the event loop must not wait for the lock
             self._apply_in_thread(piece)
             return
@@ -231,6 +236,7 @@ class ApplyWorker:
             if not self.halt(error):
                 raise
             return
+
         self._note_applied(piece, results)
         if self._applied.index < command.upto.index:  # let other work run before the next piece
             self._busy = True
@@ -239,7 +245,7 @@ class ApplyWorker:
     def _read_ahead_in_thread(self, after: int, upto: int) -> None:
         """Let a thread read entries that are no longer in memory. The command stays queued, and is then tried again."""
         self._busy = True
-        on_disk = LogIndex(self._cache.upto_on_disk(upto))
+        on_disk = LogIndex(self._cache.last_uncached(upto))
         self._threads.run(partial(self._log.read, LogIndex(after), on_disk, READ_BYTES), self._on_entries_read)
 
     def _on_entries_read(self, entries: list[Entry]) -> None:
@@ -254,9 +260,9 @@ class ApplyWorker:
                 return error
 
         self._busy = True
-        self._threads.run(apply, lambda results: self._applied_in_thread(entries, results))
+        self._threads.run(apply, lambda results: self._on_thread_applied(entries, results))
 
-    def _applied_in_thread(self, entries: list[Entry], results: Sequence[object] | RaftError) -> None:
+    def _on_thread_applied(self, entries: list[Entry], results: Sequence[object] | RaftError) -> None:
         if isinstance(results, RaftError):
             if not self.halt(results):
                 raise results
@@ -289,7 +295,7 @@ class ApplyWorker:
                 self._applied = LogId(last.term, last.node_id, last.index)
             except Exception as error:
                 self._is_partial = not isinstance(error, NeedsThread)  # `NeedsThread` promises that nothing has changed
-                raise_state_machine_error(error, partial(_applying, entries))
+                panic_if_machines_own(error, partial(_applying, entries))
                 raise  # the error is not the state machine's own, so it is not turned into `Panicked`
         if len(results) != len(entries):
             raise Panicked(
@@ -327,11 +333,14 @@ class ApplyWorker:
         if self.points.is_enough_for(membership):
             self._threads.run(partial(self._save_point, applied, membership), self._built)
             return
-        if not self._may_take_long():
-            with suppress(NeedsThread):
-                self._write_view(applied, membership, self._take_view(applied))
-                return
-        self._take_view_in_thread(applied, membership)
+        if self._may_take_long():
+            self._take_view_in_thread(applied, membership)
+            return
+        try:
+            view = self._take_view(applied)
+            self._write_view(applied, membership, view)
+        except NeedsThread:
+            self._take_view_in_thread(applied, membership)
 
     def _take_view_in_thread(self, applied: LogId, membership: StoredMembership) -> None:
         """Hold the queue while a thread takes the view, and then have the view written."""
@@ -349,33 +358,35 @@ class ApplyWorker:
             with self._gate, snapshot_errors(applied):
                 return self._state_machine.snapshot()
         except RaftError as error:
-            return _deferred(error)
+            return _deferral_or_raise(error)
 
     def _write_view(self, applied: LogId, membership: StoredMembership, view: Iterator[bytes] | SnapshotDeferred) -> None:
         """Let a thread write the view as a snapshot. If no view could be taken, end the build."""
         if isinstance(view, SnapshotDeferred):
             self._built(view)
         else:
-            self._threads.run(partial(self._store, applied, membership, view), self._built)
+            self._threads.run(partial(self._write_snapshot, applied, membership, view), self._built)
 
-    def _store(self, applied: LogId, membership: StoredMembership, view: Iterator[bytes]) -> SnapshotMeta | SnapshotDeferred:
+    def _write_snapshot(
+        self, applied: LogId, membership: StoredMembership, view: Iterator[bytes]
+    ) -> SnapshotMeta | SnapshotDeferred:
         """Write a snapshot, in a thread."""
         try:
             return self._snapshots.build(applied, membership, self._until_abandoned(with_snapshot_errors(view, applied)))
         except RaftError as error:
-            return _deferred(error)
+            return _deferral_or_raise(error)
 
     def _save_point(self, applied: LogId, membership: StoredMembership) -> SnapshotMeta | SnapshotDeferred:
         try:
             with snapshot_errors(applied):
                 return self.points.save(applied, membership)
         except RaftError as error:
-            return _deferred(error)
+            return _deferral_or_raise(error)
 
     def _built(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
         """End a build. A failure (`SnapshotFailed`) is reported with its reason; any other deferral is not."""
         self._building = False
-        if isinstance(outcome, SnapshotFailed):
+        if isinstance(outcome, SnapshotFailed):  # tested first, because it is a subclass of `SnapshotDeferred`
             self.snapshot_failure = str(outcome)
             self._post(SnapshotBuilt(None, self.snapshot_failure))
         elif isinstance(outcome, SnapshotDeferred):
@@ -412,7 +423,7 @@ class ApplyWorker:
         def install() -> None:
             self._snapshots.adopt(meta)
             with self._gate, state_machine_errors(lambda: f"restoring the snapshot at entry {meta.last_log_id.index}"):
-                self.points.restore(meta, self._read(meta))
+                self.points.restore(meta, self._snapshot_chunks(meta))
                 self._applied = meta.last_log_id
                 self._membership = meta.membership
                 self._is_partial = False
@@ -429,7 +440,7 @@ class ApplyWorker:
 
         self._threads.run(install, on_installed)
 
-    def _read(self, meta: SnapshotMeta) -> Iterator[bytes]:
+    def _snapshot_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
         """Yield the chunks of a snapshot, in a thread, and record the progress."""
         read_bytes = 0
         for chunk in self._until_abandoned(self._snapshots.open(meta)):
@@ -470,7 +481,7 @@ class ApplyWorker:
         return self._snapshots.new_point(applied, membership, held.size()), held
 
 
-def _deferred(error: RaftError) -> SnapshotDeferred:
+def _deferral_or_raise(error: RaftError) -> SnapshotDeferred:
     """Return why there is no snapshot. The log still has every entry, so unreadable data does not end the engine.
 
     Raises:
@@ -502,6 +513,7 @@ def _applying(entries: list[Entry]) -> str:
 
 
 def _range_text(entries: list[Entry]) -> str:
+    """Name the entries of a piece. It is not known which of several caused a problem, so the text says "one of them"."""
     first = entries[0].index
     last = entries[-1].index
     return f"entry {first}" if len(entries) == 1 else f"entries {first} to {last}, one of them"

@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 GATHERING_MAX_S = 0.001
 """The longest time for which writes are collected. It is about the duration of one batch with a
-good disk. With 16 connections, this delay allows a seventh more writes than no delay.
+good disk. With 16 connections, this delay raises throughput by about 14%.
 """
 
 
@@ -26,25 +26,27 @@ class Batching:
     """
 
     def __init__(self, linger_s: float, batch_max: int, wake: Callable[[], None]) -> None:
-        self._linger_s = linger_s
+        self._has_fixed_linger = bool(linger_s)
+        self._delay_s = linger_s or GATHERING_MAX_S
         self._batch_max = batch_max
         self._wake = wake
         self._timer: asyncio.TimerHandle | None = None
         self._is_due = False
 
     def may_begin(self, waiting: int, under_way: int) -> bool:
-        """Return whether the `waiting` writes (at least one) must be taken now. If not, `wake` is
-        called when they are due.
+        """Return whether the `waiting` writes (at least one) may be taken now.
+
+        If not, start a timer that calls `wake` when they are due, unless it is running already.
 
         Args:
             under_way: The number of writes that were taken earlier and are not answered yet.
         """
-        has_gathered_enough = not self._linger_s and waiting >= under_way
+        has_gathered_enough = not self._has_fixed_linger and waiting >= under_way
         if self._is_due or waiting >= self._batch_max or has_gathered_enough:
             return True
         if self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self._linger_s or GATHERING_MAX_S, self._become_due)
+            self._timer = loop.call_later(self._delay_s, self._become_due)
         return False
 
     def begun(self) -> None:

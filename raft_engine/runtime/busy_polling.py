@@ -22,7 +22,7 @@ ACTIVE_MS: Final[Millis] = 2.0
 """After this time without an append, an event is not a step of a write, but for example a
 heartbeat."""
 
-KEPT_MS: Final[Millis] = 1.0
+YIELD_MS_MAX: Final[Millis] = 1.0
 """If yielding the CPU takes longer than this, a busy process has used the CPU. Other nodes, clients
 and threads keep the CPU for a tenth of this time, and endless loops keep it for 3 ms.
 """
@@ -72,7 +72,11 @@ class BusyPolling:
         if appended != self._appended:
             self._appended = appended
             self._active_until = now + ACTIVE_MS
-        if writers > 1 or not self._poll_ms or now < self._paused_until or now >= self._active_until:
+        is_busy_anyway = writers > 1
+        is_off = not self._poll_ms
+        is_paused = now < self._paused_until
+        are_writes_over = now >= self._active_until
+        if is_busy_anyway or is_off or is_paused or are_writes_over:
             return
         self._poll_until = self._clock() + self._poll_ms
         if not self._is_polling:
@@ -92,7 +96,7 @@ class BusyPolling:
             return
         if not self._has_work():
             os.sched_yield()
-        if self._clock() - before < KEPT_MS:
+        if self._clock() - before < YIELD_MS_MAX:
             self._call_soon(self._round)
         else:  # a busy process shares this CPU
             self._is_polling = False

@@ -1,5 +1,5 @@
-"""Use of an engine from other event loops or threads. Coroutines work everywhere; other methods
-raise an error that names the alternative.
+"""Use of an engine from other event loops or threads. The coroutines of `Raft` may be awaited on any
+loop. A method that needs the engine's thread raises an error elsewhere, which names the alternative.
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ async def awaited_result_of(future: Future[T], has_ended: Callable[[], bool]) ->
         await done.wait()
     finally:
         timer.cancel()
-        future.cancel()
+        future.cancel()  # if the other loop has ended without a result, this makes `_result` raise `Stopped`
     return _result(future)
 
 

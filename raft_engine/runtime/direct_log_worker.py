@@ -1,4 +1,7 @@
-"""Writes the log of the compiled build: for a plain append, its thread runs no Python.
+"""The log worker for builds that have the C extension. For a plain append, its thread runs no Python.
+
+A batch is a *plain append* if it only appends entries, and these continue the term of the last entry,
+change no membership, and fit into the active segment.
 
 A thread that runs Python needs the GIL four times for each batch, and each time that thread or the
 event loop may be put to sleep. Here the loop encodes the batch (`storage/log/tail.py`), and the
@@ -51,8 +54,8 @@ class DirectLogWorker:
         self._failed = failed
         self.syncs = Histogram()
         self._loop = asyncio.get_running_loop()
-        self._event = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        self._appender = Appender(self._event)
+        self._eventfd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        self._appender = Appender(self._eventfd)
         self._tail: Tail | None = None
         self._waiting: list[LogCommand] = []
         self._in_progress: IoId | None = None
@@ -60,19 +63,19 @@ class DirectLogWorker:
         self.may_be_quiet = False
         """Whether the next append may be *quiet*, which means that its completion does not wake the loop.
 
-        The loop sets this if the completion is of no use until a message arrives. It must then call
-        `poll` in its next pass.
+        The loop sets this on a leader that cannot commit before a follower answers, because that answer
+        wakes the loop anyway. The loop must then call `poll` in its next pass.
         """
         self._is_quiet = False
         """Whether the append in progress is quiet."""
         self._for_thread: queue.SimpleQueue[list[LogCommand] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="raft-log", daemon=True)
         try:
-            self._loop.add_reader(self._event, self._on_appended)
+            self._loop.add_reader(self._eventfd, self._report_if_durable)
             self._thread.start()
         except BaseException:
-            self._loop.remove_reader(self._event)
-            os.close(self._event)
+            self._loop.remove_reader(self._eventfd)
+            os.close(self._eventfd)
             raise
 
     def put(self, commands: list[LogCommand]) -> None:
@@ -83,15 +86,19 @@ class DirectLogWorker:
             self._waiting.extend(commands)
 
     def poll(self) -> None:
-        """Report a quiet append now if it is durable, otherwise as soon as it is."""
+        """End the quiet mode of the append in progress.
+
+        If the append is durable, it is reported now. Otherwise `Appender.finish` makes the thread
+        signal the eventfd on completion, as for any other append.
+        """
         if self._is_quiet:
             self._is_quiet = False
-            self._on_appended()
+            self._report_if_durable()
 
     def detach(self) -> None:
         """Report nothing more. The thread finishes the queued commands and ends."""
         self._is_detached = True
-        self._loop.remove_reader(self._event)
+        self._loop.remove_reader(self._eventfd)
         if self._waiting:
             self._pass_to_thread(self._waiting)
         self._pass_to_thread(None)
@@ -99,15 +106,19 @@ class DirectLogWorker:
     def stop(self) -> None:
         """Wait for the end of the thread, after `detach`. Blocks; may be called in any thread."""
         self._thread.join()
-        event = self._event
-        self._event = -1
-        if event >= 0:
-            os.close(event)
+        eventfd = self._eventfd
+        self._eventfd = -1
+        if eventfd >= 0:
+            os.close(eventfd)
 
     def _begin(self, batch: list[LogCommand], *, quiet: bool = False) -> None:
         self._in_progress = batch[-1].io_id
         entries = _only_entries(batch)
-        if entries and self._tail is not None and self._tail.begin(entries, self._appender, quiet=quiet):
+        if not entries or self._tail is None:
+            self._pass_to_thread(batch)
+            return
+        has_begun_plain_append = self._tail.begin(entries, self._appender, quiet=quiet)
+        if has_begun_plain_append:
             self._is_quiet = quiet
         else:
             self._pass_to_thread(batch)
@@ -118,7 +129,7 @@ class DirectLogWorker:
         self._for_thread.put(batch)
         self._appender.interrupt()
 
-    def _on_appended(self) -> None:
+    def _report_if_durable(self) -> None:
         """Report the plain append in progress, if it is durable."""
         try:
             if self._tail is not None and self._appender.finish():
@@ -151,7 +162,8 @@ class DirectLogWorker:
     def _run(self) -> None:
         try:
             while True:
-                # Serve plain appends in C, until `_pass_to_thread` interrupts that.
+                # This blocks, and serves any number of plain appends in C, until `_pass_to_thread`
+                # interrupts it. The log then takes its tail back.
                 self._log.append_lent(self._appender.serve)
                 batch = self._for_thread.get()
                 if batch is None:

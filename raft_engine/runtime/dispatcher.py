@@ -215,7 +215,10 @@ class Dispatcher:
     # -- handling events ---------------------------------------------------------------------------
 
     def before_event(self, event: Event) -> None:
-        """Update cached entries and the limits of senders before the core handles `event`."""
+        """Update cached entries and the limits of senders before the core handles `event`.
+
+        A tick also sends the notices that were held back, and a transfer sends the entries that were.
+        """
         if type(event) is MessageReceived:
             message = event.message
             if type(message) is AppendResponse and message.accepted and event.sender in self._senders:
@@ -249,6 +252,7 @@ class Dispatcher:
             # The target must apply the committed entries before it serves reads or takes over.
             self._announce_commit_to(target)
         elif type(message) is SnapshotChunkResponse:
+            # Add the file format that this node accepts, and its reason if it has rejected the snapshot.
             message = self._apply_worker.points.complete(message)
         self._transport.send(target, message)
         self._counters.messages[type(message)] += 1
@@ -261,13 +265,18 @@ class Dispatcher:
             self._announce_commit_to(target)
 
     def _announce_commit_to(self, target: PeerId) -> None:
+        """Tell `target` the commit index, with the notice that was held back, or else with a new one from its sender."""
         if target in self._notices:
             self._send_notice(target)
         elif target in self._senders:
             self._senders[target].announce(self._committed, self._term)
 
     def _release_entries(self) -> None:
-        """Send the entries that are held back for slower targets (`replication_linger`)."""
+        """Send the entries that are held back for slower targets (`replication_linger`).
+
+        Such entries normally leave with the next batch. After a new hard state, a change of the peers or
+        a transfer, that batch may never come.
+        """
         for sender in self._senders.values():
             sender.release()
 

@@ -15,12 +15,15 @@ If the state machine is older than the point, the node looks for `snapshots/ID.s
 the database exactly as it was after `last_log_id` was applied, and becomes the next `sm/state-<n>.db`.
 If that file is missing too, the node does not start.
 
-A cluster with fewer than three voters keeps full snapshots. A node that was restored from a backup
-begins its full snapshot within ten seconds. That node waits longer if the cluster has learners, because
-the cluster is still growing.
+With fewer than three voters, a damaged node cannot be rebuilt from the others. So it keeps full snapshots,
+as a second copy of its state.
 
-Points are cheap, but after the purge a slow follower needs the whole state. So they are taken only
-as often as if each were a full snapshot written at 10 MB/s.
+This module does not decide when a snapshot is due. The schedule has two rules that concern points:
+
+- Points are cheap, but after the purge a slow follower needs the whole state. So they are taken only
+  as often as if each were a full snapshot written at 10 MB/s.
+- A node that was restored from a backup begins its full snapshot within ten seconds. It waits longer if the
+  cluster has learners, because the cluster is still growing.
 
 Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; docs/internals/design.md.
 """
@@ -83,13 +86,15 @@ class Points:
         """Return a file to send, and its last entry. No entry after `applied` may be applied during the call.
 
         A file that was reserved for a rebuild has an earlier state. That state must have `membership`
-        too, and must not be older than the newest snapshot, because the log may begin there.
+        too, and must not be older than the newest snapshot, because the log may begin there. A file at or after
+        the entry of `membership` has that membership, so both conditions set a lower bound on its last entry.
         """
         machine = self._state_machine
         newest = self._snapshots.newest()
         assert isinstance(machine, SendsFile), "it has a file format"
         if isinstance(machine, DiskStore) and newest is not None:
-            reserved = machine.take_reserved_file(max(newest.last_log_id, membership.log_id))
+            oldest_usable = max(newest.last_log_id, membership.log_id)
+            reserved = machine.take_reserved_file(oldest_usable)
             if reserved is not None:
                 return reserved.view.last_applied, reserved
         return applied, machine.hold_file()
@@ -127,7 +132,7 @@ class Points:
         )
 
     def complete(self, response: SnapshotChunkResponse) -> SnapshotChunkResponse:
-        """Complete the response to a chunk with the file format that this node accepts, and with
+        """Add two things to the response to a chunk: the file format that this node accepts, and
         the reason why the node has rejected that snapshot. This method does not block.
 
         After a damaged file, the node accepts only a full snapshot, whose rows the leader verifies
@@ -137,7 +142,7 @@ class Points:
         if rejection is None:
             return msgspec.structs.replace(response, takes=self.file_format)
         is_about_rejected = response.next_offset == 0 and response.snapshot_id == rejection.meta.snapshot_id
-        takes = "" if rejection.damaged_count else self.file_format
+        takes = "" if rejection.damaged_count else self.file_format  # "" asks for a full snapshot
         return msgspec.structs.replace(response, takes=takes, rejected=rejection.reason if is_about_rejected else "")
 
     def alarms(self, applied: LogId) -> tuple[Alarm, ...]:

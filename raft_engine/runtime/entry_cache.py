@@ -57,7 +57,7 @@ class EntryCache:
     def last_index(self) -> int:
         return self._first + len(self._entries) - 1
 
-    def upto_on_disk(self, upto: int) -> int:
+    def last_uncached(self, upto: int) -> int:
         """For a range that begins before the cached entries, return the end of the part that must
         be read from the log. The log may not have the cached entries yet.
         """
@@ -103,7 +103,8 @@ class EntryCache:
         assert start < end < len(sums), f"entry {upto} was never appended; the last one is {self.last_index}"
         before = sums[start]
         if sums[end] - before > bytes_max:
-            end = max(start + 1, bisect_right(sums, before + bytes_max, start, end) - 1)
+            end_that_fits = bisect_right(sums, before + bytes_max, start, end) - 1
+            end = max(start + 1, end_that_fits)
         return self._entries[start:end], sums[end] - before
 
     def truncate(self, after: int) -> None:
@@ -144,11 +145,12 @@ class EntryCache:
             """Return the running total of memory after the first `count` cached entries."""
             return sums[count] + ENTRY_OVERHEAD_BYTES * count
 
-        total_to_drop = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
-        drop_count = bisect_left(range(len(self._entries)), total_to_drop, key=memory_upto)
+        cut_at = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
+        drop_count = bisect_left(range(len(self._entries)), cut_at, key=memory_upto)
         last_dropped = self._first - 1
         upto = min(last_dropped + drop_count, self._flushed)  # the log cannot supply the entries that are not on disk yet
-        self._drop(max(last_dropped, upto))
+        if upto > last_dropped:
+            self._drop(upto)
 
     def _drop(self, upto: int) -> None:
         """Drop the entries up to `upto`. That entry must be cached, or be the last entry that was

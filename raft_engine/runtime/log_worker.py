@@ -38,6 +38,7 @@ class LogWorker:
         self._thread.start()
 
     def _use(self, log: LogStorage) -> None:
+        """Write to this log from now on. With a `SealsLater` log, the sync and the seal are separate steps."""
         self._log = log
         self._sync: Callable[[], None] = log.sync
         self._seal: Callable[[], None] | None = None
@@ -74,7 +75,7 @@ class LogWorker:
             self._failed(error)
 
     def _take(self) -> tuple[list[LogCommand], bool]:
-        """Return all waiting commands, at least one, and whether more may follow."""
+        """Wait for commands or a stop. Return all waiting commands, and False if `stop` follows them."""
         batch: list[LogCommand] = []
         commands = self._queue.get()
         while commands is not None:

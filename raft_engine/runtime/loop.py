@@ -3,7 +3,15 @@ dispatcher.
 
 Events are collected in a list. One pass over the list (`_drain`) reads the clock once and creates
 no task or future. Writes that arrive between two passes become one event, and so do reads. Events
-caused by the commands of a pass, such as entries applied in place, are handled in the same pass.
+caused by the commands of a pass are handled in the same pass. One example is the report that entries
+were applied, if the state machine has applied them on the event loop.
+
+A pass starts in one of two ways:
+
+- New input queues a pass, unless one is pending already (`_is_pass_pending`).
+- Code that never runs inside a pass, such as a callback of the event loop, may make a pass at once.
+  `_post_from_loop` and `write_from_loop` do so only if no pass is pending. `_tick` and `set_damage`
+  always do so, because they must not wait.
 
 An error in the core, the state machine or the disk ends the engine permanently: all waiting callers
 get an answer, and nothing is acknowledged afterwards.
@@ -136,10 +144,12 @@ class EngineLoop:
         self._reads: dict[tuple[bool, Millis], list[Ticket]] = {}
         """The waiting reads, by their parameters (lease, wait)."""
         self._writes = WaitingWrites(Batching(config.api_batch_linger_ms / 1000, config.max_append_entries, self._wake))
-        self._busy_polling = BusyPolling(config.busy_poll_us, self._loop.call_soon, has_work=lambda: self._scheduled)
-        self._scheduled = True
-        """Whether a pass is scheduled or running, so that new input needs no other. It is true at first,
-        which prevents a pass before `start`.
+        self._busy_polling = BusyPolling(config.busy_poll_us, self._loop.call_soon, has_work=lambda: self._is_pass_pending)
+        self._is_pass_pending = True
+        """Whether a pass will pick up new input, so that the input need not queue one.
+
+        That pass is queued, running, or about to be made. The flag is true at first, because `start` queues
+        the first pass. At its end, each pass clears the flag, unless it queues another pass.
         """
         self._receives_from_loop = bool(getattr(transport, "delivers_from_loop", False))
         """Whether the transport delivers messages only from callbacks of the event loop. Another
@@ -232,20 +242,24 @@ class EngineLoop:
 
     def post(self, event: Event) -> None:
         self._events.append(event)
-        if not self._scheduled:
-            self._scheduled = True
+        if not self._is_pass_pending:
+            self._is_pass_pending = True
             self._loop.call_soon(self._drain)
 
     def _post_from_loop(self, event: Event) -> None:
         """Like `post`, for a callback of the event loop. With a single caller, no other event would
         share the pass. So the pass runs at once, which saves a turn of the loop.
         """
-        if self._scheduled or len(self.tickets) > 1:
+        if self._is_pass_pending:
             self.post(event)
-        else:
-            self._events.append(event)
-            self._scheduled = True
-            self._drain()
+            return
+        has_several_callers = len(self.tickets) > 1
+        if has_several_callers:
+            self.post(event)
+            return
+        self._events.append(event)
+        self._is_pass_pending = True
+        self._drain()
 
     def write(self, data: bytes, done: WriteDone) -> Ticket:
         """Queue `data` for appending. `done` is called once, after this returns. The caller has
@@ -262,8 +276,8 @@ class EngineLoop:
             waiting.size_bytes -= len(data)
             return NO_TICKET
         waiting.writes.append(ClientWrite(ticket, data))
-        if not self._scheduled:
-            self._scheduled = True
+        if not self._is_pass_pending:
+            self._is_pass_pending = True
             self._loop.call_soon(self._drain)
         return ticket
 
@@ -272,21 +286,22 @@ class EngineLoop:
         method returns. Return None, and do nothing, if the engine has ended or the state machine is
         damaged.
 
-        The write of a single caller has nothing to wait for, so it is appended at once. If the commit
-        needs a follower, the completed sync does not wake the loop, but is handled together with that
-        follower's answer. That saves two turns of the loop.
+        The write of a single caller has nothing to wait for, so it is appended at once.
         """
         if self.is_over or self.damage is not None:
             return None
-        if self._scheduled:
+        if self._is_pass_pending:
             return self.write(data, done)
-        is_single_caller = self._last_batch_was_single and len(self.tickets) == 0
+        has_other_callers = len(self.tickets) > 0  # this write has no ticket yet
+        is_single_caller = self._last_batch_was_single and not has_other_callers
         if not is_single_caller:
             return self.write(data, done)
-        self._scheduled = True  # keeps `write` from scheduling a pass, which runs here instead
+        self._is_pass_pending = True  # the pass is made below, so `write` queues none
         ticket = self.write(data, done)
+        # A commit that needs a follower cannot happen before that follower answers. The answer starts a
+        # pass, which also finds the finished sync. So the sync need not wake the loop, which saves two turns.
         commit_needs_follower = self._core is not None and self._core.needs_followers
-        self._drain(quiet=commit_needs_follower)
+        self._drain(sync_wakes_loop=not commit_needs_follower)
         return ticket
 
     def read(self, lease: bool, wait_ms: Millis, done: Done) -> Ticket:
@@ -298,8 +313,8 @@ class EngineLoop:
             self._loop.call_soon(done, self._overloaded())
             return NO_TICKET
         self._reads.setdefault((lease, wait_ms), []).append(ticket)
-        if not self._scheduled:
-            self._scheduled = True
+        if not self._is_pass_pending:
+            self._is_pass_pending = True
             self._loop.call_soon(self._drain)
         return ticket
 
@@ -326,8 +341,8 @@ class EngineLoop:
         self.post(WriteRequested(write_ticket, data, expect, commit_ticket))
 
     def mark(self, marker: bytes, done: WriteDone) -> Ticket:
-        """Append a blank entry with this data. `done` is called once, and never before this
-        returns.
+        """Append a blank entry, which is one without a command, and store `marker` in it as a label.
+        `done` is called once, and never before this returns.
         """
         if self._is_full():
             self._loop.call_soon(done, self._overloaded())
@@ -355,8 +370,8 @@ class EngineLoop:
         return [ClientWritesRequested(writes[start : start + batch_max]) for start in range(0, len(writes), batch_max)]
 
     def _wake(self) -> None:
-        if not self._scheduled and not self.is_over:
-            self._scheduled = True
+        if not self._is_pass_pending and not self.is_over:
+            self._is_pass_pending = True
             self._loop.call_soon(self._drain)
 
     def request(self, event: Callable[[Ticket], Event], done: Done) -> Ticket:
@@ -405,13 +420,18 @@ class EngineLoop:
         if self._directory is None or self._core is None:
             return
         for call in calls_in(self._directory):
-            waited_ms = call.waited_ms(ran_ms(self._core.state, now))
+            since_last_tick_ms = ran_ms(self._core.state, now)
+            total_wait_ms = call.waited_ms(since_last_tick_ms)  # adds this time to the wait of the call
             waited_for = str(call.path or "its log output")  # a call without a path writes the process's log output
-            self._events.append(DiskWaited(waited_for, waited_ms))
+            self._events.append(DiskWaited(waited_for, total_wait_ms))
+        self._tell_store_about_stall(is_stalled=bool(self._core.state.stall))
+
+    def _tell_store_about_stall(self, *, is_stalled: bool) -> None:
+        """Tell a key-value store on disk that the node is stalled, or that its stall has just ended."""
         was_stalled = self._is_stalled
-        self._is_stalled = bool(self._core.state.stall)
-        if (was_stalled or self._is_stalled) and isinstance(self._state_machine, DiskStore):
-            self._state_machine.set_stalled(self._is_stalled)
+        self._is_stalled = is_stalled
+        if (was_stalled or is_stalled) and isinstance(self._state_machine, DiskStore):
+            self._state_machine.set_stalled(is_stalled)
 
     def _is_full(self) -> bool:
         return len(self.tickets) >= self.config.api_channel_size
@@ -425,17 +445,18 @@ class EngineLoop:
 
     # -- processing events -------------------------------------------------------------------------
 
-    def _drain(self, *, quiet: bool = False) -> None:
+    def _drain(self, *, sync_wakes_loop: bool = True) -> None:
         """Make one pass: handle the waiting events, and start the commands that they cause.
 
-        With `quiet`, the sync of the appended entries does not wake the loop (`DirectLogWorker.may_be_quiet`).
-        The `poll` at the start of the next pass picks up that sync instead.
+        Args:
+            sync_wakes_loop: Whether the loop must be woken when the entries that this pass appends are
+                durable. If not, the `poll` at the start of the next pass finds the finished sync.
         """
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
-            self._scheduled = True  # keeps an event that `poll` posts from starting another pass
+            self._is_pass_pending = True  # this pass handles any event that `poll` posts
             log_worker.poll()
-            log_worker.may_be_quiet = quiet
+            log_worker.may_be_quiet = not sync_wakes_loop
         if self.is_over:
             return
         now = now_ms()
@@ -454,8 +475,8 @@ class EngineLoop:
             self.fail(error)
             return
         # Another pass is needed if the rounds ran out, or if `flush` failed to send a message and so added events.
-        self._scheduled = has_more_input or bool(self._events)
-        if self._scheduled:
+        self._is_pass_pending = has_more_input or bool(self._events)
+        if self._is_pass_pending:
             self._loop.call_soon(self._drain)
         self._busy_polling.step(now, self.counters.appended_entries, self.tickets.open_writes)
         if self.watch.watchers:
@@ -513,7 +534,8 @@ class EngineLoop:
             return
         try:
             self._dispatcher.dispatch(self._handle(ShutdownRequested(reason), now_ms()))
-            # Without this node, the other nodes may lack the quorum to learn the commit index.
+            # Announce the commit index now. Once this node is gone, the others may have no quorum,
+            # and could then not learn it.
             self._dispatcher.announce_commit()
             self._dispatcher.flush()
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
@@ -613,6 +635,9 @@ class EngineLoop:
             self._loop.call_soon_threadsafe(self._halt_or_fail, error)
 
     def _halt_or_fail(self, error: BaseException) -> None:
+        """Handle an error of the state machine. Halting only stops the applying of entries, whereas
+        failing ends the engine.
+        """
         if not self.apply_worker.halt(error):
             self.fail(error)
 

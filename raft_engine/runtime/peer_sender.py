@@ -4,7 +4,8 @@ acknowledges them.
 The core issues ranges of entries, not bytes. A range becomes as many requests as the size limit
 requires. The unanswered bytes are limited (`WINDOW_BYTES`), so a slow target delays only its own
 requests, which wait here as ranges without data. A new session invalidates all earlier requests, so
-it starts with an empty window.
+it starts with an empty window. The size limit follows the speed of the link, which `RequestSizing`
+measures by timing one request at a time.
 Source: dissertation 10.2.1 (pipelining); openraft `replication/`; TCP's window.
 """
 
@@ -90,7 +91,9 @@ class PeerSender:
         core's later `prev`, the target would report a conflict.
         """
         if self._waiting and not self._unanswered:
-            return  # the target has acknowledged everything, and waits for this node's disk
+            # Ranges wait although the window is empty, so a thread is reading them from the log.
+            # Their request will draw an answer.
+            return
         prev = self._last_sent if self._waiting else command.prev
         committed = min(command.committed, prev.index)
         self._transport.send(
@@ -121,7 +124,7 @@ class PeerSender:
         already knows.
 
         The target's acknowledgement is not awaited, because the target applies only entries that
-        are durable on its own disk. Nothing is sent on behalf of a leadership before `term`.
+        are durable on its own disk. Nothing is sent if the last request belongs to a term before `term`.
         """
         last = self._last_request
         announced = min(committed, self._last_sent.index)
@@ -184,12 +187,13 @@ class PeerSender:
     def _read_from_log(self, command: ReplicateEntries) -> None:
         self._reading = command
         generation = self._cache.generation
-        bytes_max = self._sizing.payload_bytes_max
-        upto = LogIndex(self._cache.upto_on_disk(command.upto))
+        read_bytes_max = self._sizing.payload_bytes_max  # what is read may be split into several requests
+        upto = LogIndex(self._cache.last_uncached(command.upto))
 
         def read() -> list[Entry] | StorageError:
+            """Return an error that ends only this session. Damage concerns the whole node, so it is raised."""
             try:
-                return self._log.read(command.prev.index, upto, bytes_max)
+                return self._log.read(command.prev.index, upto, read_bytes_max)
             except Damaged:
                 raise
             except StorageError as error:

@@ -6,8 +6,9 @@ whose last acknowledgement the quorum did not need is a spare; the core marks it
 Rules:
 1. A spare gets at most one request in `replication_linger_ms`; ranges in between are joined. A full
    request is never held, nor is the first request after a pause.
-2. Held entries leave together with a new batch, so that the spare competes with the other targets
-   for that batch. If the spare answers in time, it is no longer a spare.
+2. When that interval is over, the held entries wait for the next batch and leave with it. The spare
+   then gets that batch at the same time as the other targets, and stops being a spare if it answers
+   in time for the quorum.
 3. Without a new batch, held entries leave after `replication_linger_ms`. So that is the longest
    time that a write loses if a faster node stalls.
 To the core this is a network that delays messages, so no rule of consensus depends on it.
@@ -46,29 +47,35 @@ class LingeringSender:
         self._clock = clock
         self._held: list[ReplicateEntries] = []
         """Consecutive ranges of one session."""
-        self._holds_until: Millis = 0.0
+        self._next_request_at: Millis = 0.0
+        """From this time on, a new range is sent at once, with those that are held (rules 1 and 2)."""
 
     def replicate(self, command: ReplicateEntries) -> None:
+        """Send a range together with the held ranges, or hold it too."""
         if self._held and not self._continues(command):
             self.release()
-        if not command.may_wait and not self._held:
+        is_needed_for_quorum = not command.may_wait
+        if is_needed_for_quorum and not self._held:
             self._sender.replicate(command)
             return
-        held = self._held
         now = self._clock()
-        held.append(command)
-        is_full = command.upto - held[0].prev.index >= self._entries_max or len(held) >= self._ranges_max
-        if is_full or not command.may_wait or now >= self._holds_until:
-            self._holds_until = now + self._linger_ms
+        self._held.append(command)
+        held_entries = command.upto - self._held[0].prev.index
+        is_full = held_entries >= self._entries_max or len(self._held) >= self._ranges_max
+        is_interval_over = now >= self._next_request_at  # this includes the first request after a pause
+        if is_needed_for_quorum or is_full or is_interval_over:
+            self._next_request_at = now + self._linger_ms
             self.release()
-        elif len(held) == 1:
+        elif len(self._held) == 1:
+            # Rule 3: the first held range starts a timer, in case no further batch comes.
             self._threads.later(self._linger_ms, partial(self._release_overdue, command))
 
     def _continues(self, command: ReplicateEntries) -> bool:
         """Return whether `command` and the held ranges can be one request."""
         last = self._held[-1]
         if command.upto == command.prev.index:
-            return False  # an empty range must not wait for the window, as entries do
+            # `PeerSender` may delay entries, but handles an empty range at once. Joined to entries, it would wait too.
+            return False
         fits = command.upto - self._held[0].prev.index <= self._entries_max
         return fits and command.session == last.session and command.prev.index == last.upto
 

@@ -1,9 +1,14 @@
-"""Sends snapshots. A point (`durable_points`) has no data, so the leader sends its present state
-instead. Such a transfer is called a *shipment*. Its data is *held*: it stays readable and unchanged
-until the shipment is released.
+"""Sends snapshots.
+
+A stored snapshot is either *full*, or a *point*, which only names the last entry that is durable in the
+state machine's files (see the module `durable_points`). A full snapshot is sent as it is. For a point,
+the leader sends its present state instead, in a transfer called a *shipment*. A shipment's data is
+*held*: it stays readable and unchanged until the shipment is released.
+
+The leader first asks which file format the target takes:
 
     leader                                       target
-    a chunk of the point, without data    ──►
+    an empty chunk, as the question       ──►
                                           ◄──    the format of the files that it takes, if any
     `SnapshotOpened`, to the core
     chunks of the state machine's file,   ──►
@@ -12,9 +17,9 @@ until the shipment is released.
 The core sends the empty chunk again after each timeout, until there is a shipment. The field `takes`
 of the answer decides what the shipment holds:
 
-- If it names the format of the leader's file, the leader sends the bytes of that file, as the chunks
-  of a new point with the file's entry and size. The format is `raft_engine.kv/2`, or
-  `raft_engine.kv/1` from version 0.3.0.
+- If it names the format of the leader's file, the leader sends the bytes of that file. They travel
+  under the metadata of a point, with the file's last entry and size. The format is `raft_engine.kv/2`,
+  or `raft_engine.kv/1` from version 0.3.0.
 - If it is empty or names another format, the leader builds a full snapshot and sends that. A version
   that does not know the field leaves it empty.
 
@@ -74,6 +79,7 @@ class _Pause(NamedTuple):
 
     ends_at: Millis
     next_length_ms: Millis
+    """The length of the pause after a further failure."""
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -214,33 +220,43 @@ class Shipments:
         if pace is None:
             self.transport.send(command.target, chunk)
         else:
-            pace.in_time(len(data), lambda: self.transport.send(command.target, chunk))
+            pace.send_when_due(len(data), lambda: self.transport.send(command.target, chunk))
 
     def answered(self, target: PeerId, response: SnapshotChunkResponse) -> None:
-        """Open a shipment for a target that has answered the question about its file format, or
-        release a shipment that is no longer useful.
-        """
+        """Act on a target's answer to a chunk: open or release its shipment, or pause after a rejection."""
         if response.installed:
             self._pauses.pop(target, None)
             self._release(target)
             return
         if target in self._opening:
             return  # the target has no shipment until the thread has prepared it
-        if self._asked.get(target) == response.session:
+        answers_format_question = self._asked.get(target) == response.session
+        if answers_format_question:
             del self._asked[target]
             self._begin_opening(target, response.takes)
+        elif target in self._open:
+            self._on_shipment_answer(target, response)
+        else:
+            self._on_stored_snapshot_answer(target, response)
+
+    def _on_shipment_answer(self, target: PeerId, response: SnapshotChunkResponse) -> None:
+        """Release the target's shipment if the target has discarded what it received.
+
+        A target that gives no reason was restarted, perhaps with a version that takes another format.
+        So its shipment is released too, although that does not count as a failure.
+        """
+        is_about_shipment = response.snapshot_id == self._open[target].meta.snapshot_id
+        has_discarded_shipment = is_about_shipment and response.next_offset == 0
+        if not has_discarded_shipment:
             return
-        shipment = self._open.get(target)
-        if shipment is None:  # the target was sent a stored full snapshot
-            if response.rejected and not self._is_paused(target):
-                self._note_rejection(target, response.rejected)
-            return
-        has_discarded_shipment = response.snapshot_id == shipment.meta.snapshot_id and response.next_offset == 0
-        if has_discarded_shipment:
-            # A target that gives no reason was restarted, perhaps with a version that takes another format.
-            if response.rejected:
-                self._note_rejection(target, response.rejected)
-            self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
+        if response.rejected:
+            self._note_rejection(target, response.rejected)
+        self._release(target, is_damaged=response.rejected.startswith(DAMAGED))
+
+    def _on_stored_snapshot_answer(self, target: PeerId, response: SnapshotChunkResponse) -> None:
+        """Count the rejection of a stored full snapshot as a failure, unless the target is paused already."""
+        if response.rejected and not self._is_paused(target):
+            self._note_rejection(target, response.rejected)
 
     def _begin_opening(self, target: PeerId, takes: str) -> None:
         """Release the target's shipment, if it has one, and prepare a new one in a thread."""
@@ -253,7 +269,7 @@ class Shipments:
         self._pause(target)
 
     def _pause(self, target: PeerId) -> None:
-        """Pause the transfers to a target after a failure. The first pause has the length 0."""
+        """Note a failure. Failures in a row pause the transfers to a target for 0, 2, 4, ... up to 60 seconds."""
         previous = self._pauses.get(target)
         pause_ms = 0.0 if previous is None else previous.next_length_ms
         shortest_ms, longest_ms = PAUSE_MS

@@ -6,9 +6,9 @@ Without a limit on the rate, the size of a chunk follows from how soon the previ
   chunk (about 2 ms for 1 MiB).
 - Chunks grow on a slow connection, which small chunks would leave idle.
 - Heartbeats wait behind a chunk. So chunks stop growing when their answer takes a heartbeat interval
-  longer than the answer to a small chunk.
-- While no client is served and answers come quickly, a shipment has several of the largest chunks in
-  flight, so that both nodes work at once.
+  longer than the answer to a small chunk, and they shrink when it takes two intervals longer.
+- While no client is served and answers come quickly, several of the largest chunks may be in flight,
+  so that both nodes work at once.
 
 With a limit, an average in bytes per second, a chunk is sent when the time for the previous chunks
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
@@ -28,7 +28,9 @@ from raft_engine.config import Config
 CHUNK_BYTES_MIN: Final = 128 * 1024
 SOON_S: Final = 0.005
 LATE_S: Final = 0.010
-"""An answer within `SOON_S` halves the next chunk, and an answer after `LATE_S` doubles the next chunk."""
+"""An answer within `SOON_S` halves the next chunk. An answer after `LATE_S` doubles the next chunk, unless
+chunks already delay heartbeats.
+"""
 CHUNKS_AHEAD: Final = 3
 AHEAD_S: Final = 0.02
 """`CHUNKS_AHEAD` chunks are in flight only while answers arrive within `AHEAD_S`, because
@@ -47,47 +49,63 @@ class Pace:
         rate = config.snapshot_send_bytes_per_s
         self._bytes_per_s = rate
         self._heartbeat_s = config.heartbeat_interval_ms / 1000
-        self._smallest_waited_s = 0.0
-        """The shortest wait for an answer since a chunk last had the smallest size."""
+        self._base_round_trip_s = 0.0
+        """An estimate of the part of a round trip that does not depend on the size of the chunk."""
         self._free_at = 0.0
         """When the rate allows the next chunk."""
         self._sent_at: float | None = None
+        """When the latest chunk was sent or is due to be sent. None if there is no chunk to time."""
         self._bytes_max = config.snapshot_max_chunk_size_bytes
         if rate:
-            share = rate * config.install_snapshot_timeout_ms // 1000 // CHUNKS_PER_TIMEOUT
-            self._bytes_max = max(1, min(self._bytes_max, share))
+            bytes_per_timeout = rate * config.install_snapshot_timeout_ms // 1000
+            self._bytes_max = max(1, min(self._bytes_max, bytes_per_timeout // CHUNKS_PER_TIMEOUT))
         self._bytes_min = self._chunk_bytes = min(CHUNK_BYTES_MIN, self._bytes_max)
 
     def next_chunk_bytes(self) -> int:
         """Return the size of the next chunk, now that the previous chunk is answered."""
         if self._sent_at is not None:
-            waited = time.monotonic() - self._sent_at
-            if self._chunk_bytes == self._bytes_min or waited < self._smallest_waited_s:
-                self._smallest_waited_s = waited
-            on_wire_s = waited - self._smallest_waited_s  # the part of the wait that the chunk's size has caused
-            if waited < SOON_S or on_wire_s > 2 * self._heartbeat_s:
-                self._chunk_bytes = max(self._chunk_bytes // 2, self._bytes_min)
-            elif waited > LATE_S and on_wire_s < self._heartbeat_s:
-                self._chunk_bytes = min(2 * self._chunk_bytes, self._bytes_max)
+            self._adapt_chunk_size(round_trip_s=time.monotonic() - self._sent_at)
         return self._chunk_bytes
 
+    def _adapt_chunk_size(self, round_trip_s: float) -> None:
+        """Halve, double or keep the size of chunks, according to how long the previous answer took."""
+        self._update_base_round_trip(round_trip_s)
+        transfer_s = round_trip_s - self._base_round_trip_s  # a heartbeat waits this long behind the chunk
+        is_link_fast = round_trip_s < SOON_S
+        delays_heartbeats = transfer_s > 2 * self._heartbeat_s
+        has_room_to_grow = round_trip_s > LATE_S and transfer_s < self._heartbeat_s
+        if is_link_fast or delays_heartbeats:
+            self._chunk_bytes = max(self._chunk_bytes // 2, self._bytes_min)
+        elif has_room_to_grow:
+            self._chunk_bytes = min(2 * self._chunk_bytes, self._bytes_max)
+
+    def _update_base_round_trip(self, round_trip_s: float) -> None:
+        """Take the round trip of a chunk of the smallest size as the base. A larger chunk can only lower the base."""
+        if self._chunk_bytes == self._bytes_min or round_trip_s < self._base_round_trip_s:
+            self._base_round_trip_s = round_trip_s
+
     def next_window(self) -> tuple[int, int]:
-        """Return the result of `next_chunk_bytes`, and the number of chunks that may be in flight."""
+        """Return the size of the next chunks, and the number of chunks that may be in flight.
+
+        These are several of the largest chunks if the link is quick and the node is idle, and otherwise
+        one chunk of the adapted size.
+        """
         is_quick = self._sent_at is not None and time.monotonic() - self._sent_at < AHEAD_S
-        may_hurry = not self._bytes_per_s and not DEMAND.factor  # there is no limit, and no client is served
-        if is_quick and may_hurry and self._bytes_max > CHUNK_BYTES_MIN:
+        is_unlimited = not self._bytes_per_s
+        is_node_idle = not DEMAND.factor  # the factor is 0 while no client is served
+        allows_large_chunks = self._bytes_max > CHUNK_BYTES_MIN
+        if is_quick and is_unlimited and is_node_idle and allows_large_chunks:
             return self._bytes_max, CHUNKS_AHEAD
         return self.next_chunk_bytes(), 1
 
-    def in_time(self, size: int, send: Callable[[], None]) -> None:
-        """Call `send` as soon as the time for the previous chunks has passed."""
+    def send_when_due(self, size: int, send: Callable[[], None]) -> None:
+        """Call `send` for a chunk of `size` bytes, as soon as the time for the previous chunks has passed."""
         now = time.monotonic()
-        self._sent_at = begin = max(now, self._free_at)
+        due_at = max(now, self._free_at)
+        self._sent_at = due_at if size else None  # the answer to an empty chunk says nothing about the link's rate
         if self._bytes_per_s:
-            self._free_at = begin + size / self._bytes_per_s
-        if not size:
-            self._sent_at = None  # the answer to an empty chunk says nothing about the link's rate
-        if begin <= now:
+            self._free_at = due_at + size / self._bytes_per_s
+        if due_at <= now:
             send()
         else:
-            asyncio.get_running_loop().call_later(begin - now, send)
+            asyncio.get_running_loop().call_later(due_at - now, send)

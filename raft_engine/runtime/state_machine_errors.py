@@ -20,7 +20,7 @@ _UNWRAPPED_ERRORS = (Fatal, StorageError, OSError, SnapshotDeferred, NeedsThread
 logger = logging.getLogger("raft_engine.engine")
 
 
-def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None:
+def panic_if_machines_own(error: Exception, what: Callable[[], str]) -> None:
     """Raise `Panicked` if `error` is the state machine's own, and otherwise return.
 
     After a return, the caller raises `error` unchanged. `what` names the operation for the message.
@@ -36,7 +36,7 @@ def raise_state_machine_error(error: Exception, what: Callable[[], str]) -> None
 @contextlib.contextmanager
 def state_machine_errors(what: Callable[[], str]) -> Iterator[None]:
     """Turn the exceptions of a `with` block into errors of the state machine, like
-    `raise_state_machine_error`.
+    `panic_if_machines_own`.
 
     Raises:
         Panicked: The state machine raised an exception or broke its contract.
@@ -44,7 +44,7 @@ def state_machine_errors(what: Callable[[], str]) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        raise_state_machine_error(error, what)
+        panic_if_machines_own(error, what)
         raise
 
 

@@ -42,6 +42,7 @@ class Tickets:
 
     @property
     def open_writes(self) -> int:
+        """The number of writes that wait for their answers."""
         return len(self._writes)
 
     def open_write(self, done: WriteDone, count_max: int | None = None) -> Ticket:
@@ -78,6 +79,7 @@ class Tickets:
             _call(write, outcome)
 
     def answer_writes(self, writes: list[tuple[Ticket, LogId, object]]) -> None:
+        """Answer applied writes. `_call` is inlined here and in `answer_reads`, to save a call for each request."""
         pop = self._writes.pop
         for ticket, log_id, result in writes:
             done = pop(ticket, None)
@@ -98,8 +100,8 @@ class Tickets:
                     logger.exception("a caller's callback failed on %s", outcome)
 
     def answer_all(self, reason: str) -> None:
-        """Answer every ticket, as the engine has ended. Writes may still be committed by other
-        nodes; other requests had no effect.
+        """Answer every ticket, as the engine has ended. A write gets `OUTCOME_UNKNOWN`, because other
+        nodes may still commit it. Every other request gets `SHUTTING_DOWN`.
         """
         writes = self._writes
         self._writes = {}

@@ -246,7 +246,7 @@ class Scrub:
                 member.restart(self._raft)
             return
         if not store.known_damage.is_proven:
-            store.known_damage.clear(digest.findings)
+            store.known_damage.clear(digest.damage_count_at_start)
 
     # -- beginning a round -------------------------------------------------------------------------
 
@@ -444,7 +444,7 @@ class Scrub:
         if self._is_wrong(comparison):
             self.damage.blame(f"{difference}; {AFTER_A_DEPLOY}" if self._machine.version else difference)
         elif _is_confirmed(comparison):
-            self.damage.acquit(digest.findings, equals_majority=comparison.is_in_majority)
+            self.damage.acquit(digest.damage_count_at_start, equals_majority=comparison.is_in_majority)
         self._update_disagreement(comparison, difference)
 
     def _is_explained_by_deploy(self, comparison: Comparison, differing_answers: list[DigestAnswer]) -> bool:

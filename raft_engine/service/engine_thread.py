@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from raft_engine.errors import ConfigError
 from raft_engine.runtime.cross_thread import awaited_result_of, check_process, result_of, submit
 
-LAST_WORD_S = 0.5
+GRACE_S = 0.5
 """How long the remaining tasks get to finish after `stop`, before they are cancelled."""
 T = TypeVar("T")
 
@@ -33,19 +33,19 @@ class EngineThread:
         self._process = os.getpid()
         self._stopping = asyncio.Event()
         self._loop = _new_loop()
-        self._thread = Thread(target=self._run, name="raft-engine", daemon=True)
+        self._thread = Thread(target=self._serve_until_stopped, name="raft-engine", daemon=True)
         self._thread.start()
 
-    def _run(self) -> None:
+    def _serve_until_stopped(self) -> None:
         asyncio.set_event_loop(self._loop)
         self._loop.run_until_complete(self._stopping.wait())
-        rest = asyncio.all_tasks(self._loop)
-        if rest:  # the loop runs until each task has ended, so that each waiting caller gets an outcome
-            _, rest = self._loop.run_until_complete(asyncio.wait(rest, timeout=LAST_WORD_S))
-        for task in rest:
+        remaining_tasks = asyncio.all_tasks(self._loop)
+        if remaining_tasks:  # the loop runs until each task has ended, so that each waiting caller gets an outcome
+            _, remaining_tasks = self._loop.run_until_complete(asyncio.wait(remaining_tasks, timeout=GRACE_S))
+        for task in remaining_tasks:
             task.cancel()
-        if rest:
-            self._loop.run_until_complete(asyncio.wait(rest))
+        if remaining_tasks:
+            self._loop.run_until_complete(asyncio.wait(remaining_tasks))
         self._loop.close()
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -69,7 +69,7 @@ class EngineThread:
             raise
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run `work` on the engine's loop, and return its result.
+        """Run `work` on the engine's loop, and await its result. This is `call` for a coroutine on another loop.
 
         Raises:
             Stopped: The loop has stopped.
@@ -77,8 +77,9 @@ class EngineThread:
         return await awaited_result_of(submit(work, self._loop), self._loop.is_closed)
 
     def stop(self) -> None:
-        """Cancel the remaining tasks, and stop the loop and the thread. This blocks. Several
-        threads may call it at once.
+        """Give the remaining tasks `GRACE_S` to finish, cancel them, and stop the loop and the thread.
+
+        This blocks. Several threads may call it at once.
         """
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._stopping.set)

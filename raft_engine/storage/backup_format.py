@@ -37,10 +37,12 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
 
 BACKUP_VERSION: Final = 2
-"""The version of a backup that lacks damaged keys. No other backup has this version. An earlier
-release would not see that keys are missing, so it must refuse the file.
+"""The newest version. Only a backup from which damaged keys were left out has it, and all others have
+`_COMPLETE_VERSION`. An earlier release would not see that keys are missing, so it must refuse the file.
 """
 _COMPLETE_VERSION: Final = 1
+_CRC_BYTES: Final = 4
+"""The size of the last field of the header, which is a checksum."""
 BACKUP_SUFFIX: Final = ".raftbackup"
 DESCRIPTION_BYTES_MAX: Final = 1024 * 1024
 LEFT_OUT_BYTES_MAX: Final = 512 * 1024
@@ -160,8 +162,8 @@ def encode_header(description: BackupDescription) -> bytes:
             f"the description of a backup has {len(encoded)} bytes; at most {DESCRIPTION_BYTES_MAX} are allowed"
         )
     version = _COMPLETE_VERSION if description.left_out is None else BACKUP_VERSION
-    covered = _HEADER.pack(_MAGIC, version, 0, len(encoded), 0)[:-4]
-    return covered + zlib.crc32(encoded, zlib.crc32(covered)).to_bytes(4, "little") + encoded
+    covered = _HEADER.pack(_MAGIC, version, 0, len(encoded), 0)[:-_CRC_BYTES]
+    return covered + zlib.crc32(encoded, zlib.crc32(covered)).to_bytes(_CRC_BYTES, "little") + encoded
 
 
 class BackupChecksum:
@@ -310,7 +312,7 @@ class BackupReader:
         if length > DESCRIPTION_BYTES_MAX:
             raise Damaged("the backup's description has an impossible length", path=path, offset=0)
         encoded = _exactly(read, length)
-        if zlib.crc32(encoded, zlib.crc32(fixed[:-4])) != crc:
+        if zlib.crc32(encoded, zlib.crc32(fixed[:-_CRC_BYTES])) != crc:
             raise Damaged("checksum of the backup's description does not match", path=path, offset=0)
         with decoding("the backup's description", path=path, offset=_HEADER.size):
             return _description_decoder.decode(encoded), fixed + encoded
@@ -322,12 +324,12 @@ class BackupReader:
         trailer. For that, the last piece is kept in `_last`.
         """
         position = self._checksum.size_bytes - self._snapshot_at
-        again = self._last if offset < position else b""
-        assert offset == position - len(again), "a backup is read from front to end"
-        self._last = b""
-        more = _exactly(self._read, count - len(again))
-        self._checksum.update(more)
-        self._last = again + more
+        reread = self._last if offset < position else b""
+        assert offset == position - len(reread), "a backup is read from front to end"
+        self._last = b""  # frees the previous piece before the next one is read
+        fresh = _exactly(self._read, count - len(reread))
+        self._checksum.update(fresh)
+        self._last = reread + fresh
         return self._last
 
 

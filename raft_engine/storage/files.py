@@ -49,7 +49,7 @@ _ADVICE: Final = {
     errno.EACCES: "check owner and mode of the data directory, then start the node again",
 }
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
-_PASSING: Final = (*NO_SPACE, errno.EIO, errno.EMFILE, errno.ENFILE)
+_TRANSIENT: Final = (*NO_SPACE, errno.EIO, errno.EMFILE, errno.ENFILE)
 """The errors that may go away by themselves, so that the node tries to start its engine again."""
 
 
@@ -301,7 +301,7 @@ def storage_failed(error: OSError, doing: str, path: Path) -> StorageFailed:
     if name == "EACCES" and doing == "opening the data directory" and not os.path.lexists(path):
         advice = "this user cannot create it: choose another data directory, or create it with this user as its owner"
     message = f"{doing} failed with {name}: {error.strerror or error} ({error.filename or path})"
-    may_pass = error.errno in _PASSING and not isinstance(error, SyncError)
+    may_pass = error.errno in _TRANSIENT and not isinstance(error, SyncError)
     return StorageFailed(message, error_name=name, hint=advice, may_pass=may_pass)
 
 

@@ -91,29 +91,34 @@ def save_generations(path: Path, files: Files, **changes: str) -> None:
 def claim_log(path: Path, files: Files) -> None:
     """Check at a start that the log belongs to the vote.
 
-    The log retired by the last wipe may have been moved back by hand. The node then continues with
-    it and keeps recovering, and the log that was in its place may be restored in the same way.
+    There are five cases:
+
+    - No log exists yet. The log that is about to be created gets the stored generation.
+    - The log has the stored generation, and nothing needs to be done.
+    - No generation is stored with the vote yet, so the log's own is stored.
+    - The log is neither the current nor the retired one, and is refused.
+    - The retired log was moved back by hand. The node continues with it and keeps recovering. The log
+      that it has displaced becomes the retired one.
 
     Raises:
         Damaged: The log does not belong to the vote.
         StorageFailed: The disk failed.
     """
     with disk_errors("checking the log's generation", path):
-        if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
+        if not _has_log(path, files):
             _name_next_log(path, files)
             return
         generation = read_generation(path, files)
         stored = read_generations(path, files)
         if generation == stored.generation:
             return
-        if not belongs(generation, stored):
-            raise _foreign(path, generation, stored)
-        if files.exists(path / NOTE_NAME):  # the wipe's description was moved back together with the data
-            files.unlink(path / NOTE_NAME)
-            files.fsync_dir(path)
-        if not stored.generation:  # no generation is stored with the vote yet, so the log's own is taken
+        if not stored.generation:
+            _remove_wipe_note(path, files)
             save_generations(path, files, generation=ensure_generation(path, files))
             return
+        if not _is_retired(generation, stored):
+            raise _foreign(path, generation, stored)
+        _remove_wipe_note(path, files)
         _adopt_restored_log(path, files, displaced=stored.generation)
     _logger.warning(
         "the log that the last wipe put aside was moved back by hand (%s): the node continues with it and keeps recovering",
@@ -121,21 +126,41 @@ def claim_log(path: Path, files: Files) -> None:
     )
 
 
+def _has_log(path: Path, files: Files) -> bool:
+    """Return whether a log was created in a data directory. Every log has the file `MARKS_NAME`."""
+    return files.exists(path / LOG_DIRECTORY / MARKS_NAME)
+
+
+def _is_retired(generation: str, stored: Generations) -> bool:
+    """Return whether `generation` names the log that the last wipe put aside, and that log may still be restored."""
+    return stored.retired != "" and generation == stored.retired
+
+
+def _remove_wipe_note(path: Path, files: Files) -> None:
+    """Remove the description of a wipe, if it was moved back together with the retired data."""
+    if files.exists(path / NOTE_NAME):
+        files.unlink(path / NOTE_NAME)
+        files.fsync_dir(path)
+
+
 def _adopt_restored_log(path: Path, files: Files, displaced: str) -> None:
     """Make the retired log, which was moved back by hand, the current log.
 
-    The log gets a new generation, so that a copy of it can never pass for the current log. The
-    order of the writes keeps the log acceptable after a crash at any point:
+    Call the generation of the log that was moved back A, and that of the log which it displaced B. The
+    restored log gets a new generation C, so that earlier copies of it are refused once all three writes
+    are done. After each write, the log's generation is one of the two stored ones, so the node can start
+    after a crash at any point:
 
-        after write   the log is   stored `generation`   stored `retired`
-        (none)        old          displaced             old
-        1             old          new                   old
-        2             new          new                   old
-        3             new          new                   displaced
+        after write   the log has   stored `generation`   stored `retired`
+        (none)        A             B                     A
+        1             A             C                     A
+        2             C             C                     A
+        3             C             C                     B
 
-    Only two generations can be stored, so a crash after write 1 or 2 forgets the displaced log, which
-    is refused from then on. After write 2, a copy of the restored log may still be moved in instead.
-    Neither loses an entry: the node keeps recovering, and `retired` is cleared at the barrier as always.
+    Only two generations can be stored, so a crash has two side effects. After write 1 or 2, B is stored
+    nowhere, so the displaced log is refused. After write 2, A is still stored, so an earlier copy of the
+    restored log is accepted. Neither effect loses an entry, because the node keeps recovering, and `retired`
+    is cleared at the barrier as always.
 
     Args:
         displaced: The generation of the log that was in place before.
@@ -154,7 +179,7 @@ def check_generation(path: Path, files: Files) -> None:
         NewerFormat: A later version wrote the data.
         OSError: A system call failed.
     """
-    if not files.exists(path / LOG_DIRECTORY / MARKS_NAME):
+    if not _has_log(path, files):
         return
     generation = read_generation(path, files)
     stored = read_generations(path, files)
@@ -170,7 +195,7 @@ def belongs(generation: str, stored: Generations) -> bool:
     """
     if not stored.generation or generation == stored.generation:
         return True
-    return stored.retired != "" and generation == stored.retired
+    return _is_retired(generation, stored)
 
 
 def _name_next_log(path: Path, files: Files) -> None:

@@ -87,20 +87,20 @@ class HardStateFile:
     def is_dirty(self) -> bool:
         return self._slots.is_dirty
 
-    def save(self, hard_state: HardState, stored: Generations | None = None) -> None:
+    def save(self, hard_state: HardState, generations: Generations | None = None) -> None:
         """Replace the hard state, and the generations if they are given. The change is durable
         after `sync`.
 
         A retired log may be restored only during a recovery, so a hard state without one clears `retired`.
         """
-        stored = stored or self.generations
-        if hard_state.recovery is None and stored.retired:
-            stored = Generations(stored.generation)
-        fields = asdict(_bounded(hard_state)) | asdict(stored)
+        generations = generations or self.generations
+        if hard_state.recovery is None and generations.retired:
+            generations = Generations(generations.generation)
+        fields = asdict(_bounded(hard_state)) | asdict(generations)
         content = _Owned(**fields, owner=self.owner) if self.owner else _Kept(**fields)
         self._slots.write(_encoder.encode(content))
         self.value = hard_state
-        self.generations = stored
+        self.generations = generations
 
     def forbid_restore(self, last: LogIndex) -> None:
         """Forbid restoring the retired log if the current log is about to grow beyond the barrier.
@@ -166,7 +166,8 @@ def read_owner(directory: Path, files: Files) -> str:
 def _read(path: Path, files: Files) -> tuple[bytes, bool]:
     with open_file(files, path, write=False) as descriptor:
         slots = read_slots(files, descriptor, HARD_STATE_MAGIC, str(path))
-    return newest_slot(slots, str(path), NEW_INCARNATION_HINT).value, None not in slots
+    are_both_intact = None not in slots
+    return newest_slot(slots, str(path), NEW_INCARNATION_HINT).value, are_both_intact
 
 
 def _decode(value: bytes, path: Path) -> tuple[HardState, Generations, str]:

@@ -6,10 +6,7 @@ never gets its old incarnation again. The boot counter rises durably with every 
 directory restored from an older copy can be distinguished from the directory that ran last. The
 creation time of the hard state's file shows whether the directory was copied since its last start.
 
-The node refuses to start if node.toml names another `cluster` or `node_id`. In the file, `incarnation`
-has 32 hex digits, `birth` is `blank`, `prepared` or `started`, and `hard_state_created_at` is in
-nanoseconds. `copied` is empty, `moved`, or `running` for a copy of a running node. `types/replaced.py`
-has the items of `known` and `replaces`.
+The node refuses to start if node.toml names another `cluster` or `node_id`.
 
 Source: docs/internals/design.md.
 """
@@ -58,12 +55,13 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     """The identity of a data directory.
 
     Attributes:
+        incarnation: A random number of 32 hex digits.
         membership: The first configuration. This field and `cluster_id` are set once the node has
             prepared.
         boot_count: The number of starts.
         log_created: Whether entries may have been acknowledged, so that a missing log is a loss.
         bootstrap_state: How far the node is in forming its cluster. In the file, this field is
-            called `birth`.
+            called `birth`, and is `blank`, `prepared` or `started`.
     """
 
     cluster: str
@@ -79,10 +77,10 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     later, has different names.
     """
     known: tuple[KnownBoot, ...] = ()
-    """The last known start of each peer."""
+    """The last known start of each peer. `types/replaced.py` describes the items."""
     hard_state_created_at: str = ""
-    """The creation time of the hard state's file, which differs in a copy of the directory. It is
-    empty if the time is unknown.
+    """The creation time of the hard state's file in nanoseconds, which differs in a copy of the
+    directory. It is empty if the time is unknown.
     """
     ended_in_order: bool = False
     """Whether the last run ended cleanly; False while the node runs."""
@@ -94,7 +92,7 @@ class Identity(msgspec.Struct, frozen=True, rename={"bootstrap_state": "birth"})
     superseded_by: str = ""
     """The id of the cluster that replaced this node's cluster."""
     replaces: Replaced = ()
-    """The clusters that this node's cluster has replaced."""
+    """The clusters that this node's cluster has replaced. `types/replaced.py` describes the items."""
 
     @property
     def has_promised(self) -> bool:
@@ -202,7 +200,7 @@ def _copied(identity: Identity, created_at: str) -> Copied:
     is_other_file = recorded and created_at and recorded != created_at  # an unknown time proves nothing
     if not (is_other_file and identity.has_promised):
         return identity.copied
-    # A copy of an unconfirmed copy gets the stricter of the two kinds.
+    # A copy of an unconfirmed copy always counts as `RUNNING`, even after a clean shutdown.
     return Copied.MOVED if identity.ended_in_order and identity.copied is Copied.NO else Copied.RUNNING
 
 

@@ -88,16 +88,17 @@ class KnowsSizes(Protocol):
 
 @runtime_checkable
 class SealsLater(Protocol):
-    """An optional interface for a log whose `sync` also writes data that only the next start reads.
+    """An optional interface for a log whose `sync` also writes a seal.
 
-    With this interface, no client waits for that data.
+    A *seal* tells the next start which data was durable. With this interface, the runtime acknowledges
+    first and seals afterwards, so no client waits for the seal.
     """
 
     def sync_unsealed(self) -> None:
-        """Make everything durable like `sync`, but leave out the data for the next start."""
+        """Make everything durable like `sync`, but leave out the seal."""
 
     def seal(self) -> None:
-        """Write the data that `sync_unsealed` left out, unless a later write has made it obsolete."""
+        """Write the seal that `sync_unsealed` left out, unless a later write has made it obsolete."""
 
 
 @runtime_checkable
@@ -147,7 +148,7 @@ def takes_data(check: object) -> bool:
     try:
         signature = inspect.signature(check)
         name = next(iter(signature.bind(b"").arguments))
-    except ValueError:  # a class such as `int` has no signature
+    except ValueError:  # it has no signature to inspect (like the class `int`), so assume that it is the check
         return True
     except TypeError:
         return False
@@ -217,8 +218,8 @@ class DurableStateMachine(ABC):
 
     A snapshot is then a checkpoint, called a point: a call of `make_durable`, and a small file.
     `snapshot` is called only for a node that needs the state, for a backup, and in a cluster with
-    one or two voters. `snapshot` may be called in any thread, but never during `apply`. As a
-    result, `apply` may be called in another thread too.
+    one or two voters, which cannot rebuild a damaged node from the others and so keeps full snapshots.
+    `snapshot` and `apply` may each be called in any thread, but never at the same time.
 
     The log is purged up to a point, so a node refuses to start if its `applied` is older than that
     point. Such a node must be rejoined. The state machine has to detect damage to its files itself.

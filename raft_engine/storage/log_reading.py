@@ -2,7 +2,6 @@
 in memory at a time.
 
 No file is written and no lock is taken.
-Source: as `storage/inspect`.
 """
 
 from __future__ import annotations
@@ -90,7 +89,9 @@ def entries_in(path: Path, since: LogIndex = FIRST, upto: LogIndex = LAST, *, fi
     segments = segment_paths(path / LOG_DIRECTORY, files)
     begin = max(since, marks.purged.index + 1)
     previous: LogId | None = None  # the last entry of the segment before, which the next segment must continue
-    for first in _segments_between(segments, begin, min(marks.newest, upto)):
+    # `marks.newest` is the first index of the newest segment, so a file that begins later is not part of the log.
+    latest_first_index = min(marks.newest, upto)
+    for first in _segments_between(segments, begin, latest_first_index):
         segment = segments[first]
         data = files.read_whole(segment)
         damaged: Damaged | None = None

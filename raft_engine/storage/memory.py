@@ -170,7 +170,7 @@ class MemorySnapshots:
                 return len(received), False
             if not _is_undamaged(bytes(received), meta):
                 self._receiving = None
-                return 0, False
+                return 0, False  # the snapshot is damaged, so the sender must begin again
             return len(received), True
 
     def adopt(self, meta: SnapshotMeta) -> None:

@@ -116,7 +116,7 @@ def _writing(method: Callable[Concatenate[SnapshotFiles, _P], _R]) -> Callable[C
 
 
 class HeldFile:
-    """A `HeldSnapshot` on disk."""
+    """An open snapshot file that stays readable after the snapshot is removed (a `HeldSnapshot`)."""
 
     def __init__(self, files: Files, descriptor: int, path: Path, release: Callable[[int], None]) -> None:
         self._files = files
@@ -143,6 +143,9 @@ class HeldFile:
 class SnapshotFiles:
     """A `SnapshotStorage` in `snapshots/` below a directory. Methods may be called from several
     threads.
+
+    There are three ways to read a snapshot. `open` decodes its chunks in order. `read_chunk` returns raw
+    bytes of its file, for sending. `hold` keeps the file readable even if the snapshot is removed.
     """
 
     def __init__(self, directory: Path, *, files: Files | None = None, keep: int = 1) -> None:
@@ -250,7 +253,7 @@ class SnapshotFiles:
     def open(self, meta: SnapshotMeta) -> Iterator[bytes]:
         path, descriptor = self._add_reader(meta, write=False)
         try:
-            yield from read_chunks(self._reader(descriptor), self._files.size(descriptor), str(path))
+            yield from read_chunks(self._read_at_for(descriptor), self._files.size(descriptor), str(path))
         finally:
             self._readers.discard((meta.snapshot_id, descriptor))  # without the lock, as a generator may be closed anywhere
             self._files.close(descriptor)
@@ -309,6 +312,9 @@ class SnapshotFiles:
     ) -> tuple[int, bool]:
         """Store a part of a snapshot, as in `SnapshotStorage.receive`. For a point, the bytes are a
         file that `check_file` verifies. `on_data` gets the offset and the bytes of each write to that file.
+
+        Returns:
+            The number of bytes received so far, and whether the snapshot is complete and verified.
         """
         with self._receiving_lock:
             if meta == self.newest():
@@ -441,8 +447,10 @@ class SnapshotFiles:
 
     def _obsolete_snapshots(self) -> list[SnapshotMeta]:
         """Return the snapshots that are neither the newest nor kept as a copy of the data, oldest first."""
-        copies = [meta for meta in self._kept[-self._keep :] if not meta.is_point]
-        return [meta for meta in self._kept[:-1] if meta not in copies]
+        recent = self._kept[-self._keep :]
+        copies = [meta for meta in recent if not meta.is_point]
+        all_but_newest = self._kept[:-1]
+        return [meta for meta in all_but_newest if meta not in copies]
 
     def _is_read(self, snapshot_id: str) -> bool:
         """Return whether the snapshot's file is open for sending or reading."""
@@ -500,7 +508,7 @@ class SnapshotFiles:
             if check_file is not None:
                 check_file(path, receiving.meta.last_log_id)
             else:
-                check_snapshot(self._reader(receiving.descriptor), receiving.meta, str(path))
+                check_snapshot(self._read_at_for(receiving.descriptor), receiving.meta, str(path))
         except StorageError as error:
             self._reject(receiving.meta, f"{DAMAGED}: {error.message}", lacks_space=False)
             receiving.received_bytes = receiving.flushed_bytes = 0
@@ -522,7 +530,7 @@ class SnapshotFiles:
 
     # --- reading ----------------------------------------------------------------------------------
 
-    def _reader(self, descriptor: int) -> ReadAt:
+    def _read_at_for(self, descriptor: int) -> ReadAt:
         return partial(_read_at, self._files, descriptor, self.directory)
 
     def _open_for_sending(self, snapshot_id: str) -> int:
@@ -584,9 +592,9 @@ def received_path(directory: Path, point: SnapshotMeta) -> Path:
 def read_own_meta(read_at: Callable[[int, int], bytes], size: int, path: Path, files: Files) -> SnapshotMeta:
     """Return the metadata in a file of a directory of snapshots.
 
-    A file is named after its snapshot's id, which has random bits. So the id inside the file must name
-    either this file or, if this file is a copy, another file in the directory. Otherwise the content has
-    come from elsewhere.
+    A file is named after its snapshot's id, which has random bits. So if the id inside a file differs from
+    its name, the content has come from elsewhere. The exception is a copy under another name, which is
+    accepted while its original is in the directory.
 
     Raises:
         Damaged: The header or the end is altered, or the directory has no snapshot of that name.

@@ -39,7 +39,7 @@ _FULL_VERSION: Final = 1
 CHUNK_BYTES_MAX: Final = 64 * 1024 * 1024
 """The largest chunk that a reader accepts, which is also the limit of an entry's data."""
 SPLIT_BYTES: Final = 4 * 1024 * 1024
-"""Longer chunks are written as several of this size."""
+"""A chunk that exceeds `CHUNK_BYTES_MAX` is written as several chunks of this size."""
 _MAGIC: Final = b"RAFTSNAP"
 _META_BYTES_MAX: Final = 16 * 1024 * 1024
 _HEADER: Final = struct.Struct("<8sHHII")
@@ -47,8 +47,6 @@ _CHUNK: Final = struct.Struct("<II")
 _TRAILER: Final = struct.Struct("<IIQI")
 _TRAILER_MARK: Final = 0xFFFFFFFF
 _TRAILER_CRC_AT: Final = _TRAILER.size - 4
-_SIZE_UNKNOWN: Final = 2**63
-"""Stands for the size of a snapshot that is followed by other bytes. It is too large to limit any length."""
 _meta_encoder = msgspec.msgpack.Encoder()
 _meta_decoder = msgspec.msgpack.Decoder(SnapshotMeta)
 
@@ -148,7 +146,7 @@ def read_chunks(read_at: ReadAt, size: int, path: str) -> Iterator[bytes]:
 
     Raises:
         Damaged: The snapshot is corrupt. Earlier chunks may have been yielded already.
-        StorageError: A later version wrote the snapshot.
+        NewerFormat: A later version wrote the snapshot.
     """
     _meta, header = _read_full_header(read_at, size, path)
     yield from _chunks(read_at, header, size, path)
@@ -164,7 +162,7 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
         Damaged: The snapshot is corrupt. Reading the chunks may raise this too.
         NewerFormat: A later version wrote the snapshot.
     """
-    meta, header = _read_full_header(read_at, _SIZE_UNKNOWN, path)
+    meta, header = _read_full_header(read_at, None, path)
     return msgspec.structs.replace(meta, size_bytes=0), _chunks(read_at, header, None, path)
 
 
@@ -176,21 +174,13 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
     offset = len(header)
     running_crc = zlib.crc32(header)
     chunk_count = 0
-    trailer_offset = (size or _SIZE_UNKNOWN) - _TRAILER.size
-    while offset < trailer_offset:
+    while size is None or offset < size - _TRAILER.size:
         prefix = read_at(offset, _CHUNK.size)
-        if len(prefix) == _CHUNK.size:
-            length, chunk_crc = _CHUNK.unpack(prefix)
-        else:
-            # The data ends here. With a known size, the mark is reported as an impossible length.
-            # Without one, it is reported as a trailer that is cut short.
-            length, chunk_crc = _TRAILER_MARK, 0
-        if length == _TRAILER_MARK and size is None:
-            trailer_offset = offset
-            break
-        chunk_end = offset + _CHUNK.size + length
-        if length > CHUNK_BYTES_MAX or chunk_end > trailer_offset:
+        if size is None and not _may_begin_chunk(prefix):
+            break  # `_check_trailer` reports data that is cut short
+        if not _has_possible_length(prefix, offset, size):
             raise Damaged("a snapshot chunk has an impossible length", path=path, offset=offset)
+        length, chunk_crc = _CHUNK.unpack(prefix)
         chunk = read_at(offset + _CHUNK.size, length)
         if len(chunk) != length:
             raise Damaged("the snapshot is cut short", path=path, offset=offset)
@@ -198,9 +188,26 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
             raise Damaged(f"checksum of snapshot chunk {chunk_count} does not match", path=path, offset=offset)
         yield chunk
         running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
-        offset = chunk_end
+        offset += _CHUNK.size + length
         chunk_count += 1
-    _check_trailer(read_at, trailer_offset, chunk_count, running_crc, path)
+    _check_trailer(read_at, offset, chunk_count, running_crc, path)
+
+
+def _may_begin_chunk(prefix: bytes) -> bool:
+    """Return whether `prefix` is complete, and is not the beginning of the trailer."""
+    if len(prefix) != _CHUNK.size:
+        return False
+    length: int = _CHUNK.unpack(prefix)[0]
+    return length != _TRAILER_MARK
+
+
+def _has_possible_length(prefix: bytes, offset: int, size: int | None) -> bool:
+    """Return whether the prefix at `offset` is complete, and its chunk fits into a snapshot of `size` bytes."""
+    if len(prefix) != _CHUNK.size:
+        return False
+    length: int = _CHUNK.unpack(prefix)[0]
+    ends_before_trailer = size is None or offset + _CHUNK.size + length <= size - _TRAILER.size
+    return length <= CHUNK_BYTES_MAX and ends_before_trailer
 
 
 def _check_trailer(read_at: ReadAt, offset: int, chunk_count: int, running_crc: int, path: str) -> None:
@@ -230,7 +237,7 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
 
     Raises:
         Damaged: The snapshot is corrupt, or does not match `meta`.
-        StorageError: A later version wrote the snapshot.
+        NewerFormat: A later version wrote the snapshot.
     """
     found = read_meta(read_at, meta.size_bytes, path)
     if found != meta:
@@ -239,7 +246,7 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
         pass
 
 
-def _read_full_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, bytes]:
+def _read_full_header(read_at: ReadAt, size: int | None, path: str) -> tuple[SnapshotMeta, bytes]:
     """Return the metadata and the header's bytes of a full snapshot. A point is refused, because it has
     no chunks and would be mistaken for an empty state.
     """
@@ -249,9 +256,9 @@ def _read_full_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMe
     return meta, header
 
 
-def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, bytes]:
-    """Return the metadata and the header's bytes."""
-    if size < _HEADER.size + _TRAILER.size:
+def _read_header(read_at: ReadAt, size: int | None, path: str) -> tuple[SnapshotMeta, bytes]:
+    """Return the metadata and the header's bytes. `size` is None if the snapshot's size is unknown."""
+    if size is not None and size < _HEADER.size + _TRAILER.size:
         raise Damaged("the snapshot is shorter than its header", path=path, offset=0)
     fixed = _read_exactly(read_at, 0, _HEADER.size, path)
     magic, version, _reserved, meta_bytes, crc = _HEADER.unpack(fixed)
@@ -259,7 +266,8 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
         raise Damaged("not a snapshot", path=path, offset=0)
     if version > VERSION:
         raise NewerFormat(f"snapshot format {version} is newer than this program knows ({VERSION})", path=path)
-    if meta_bytes > min(_META_BYTES_MAX, size - _HEADER.size - _TRAILER.size):
+    ends_before_trailer = size is None or _HEADER.size + meta_bytes <= size - _TRAILER.size
+    if meta_bytes > _META_BYTES_MAX or not ends_before_trailer:
         raise Damaged("the snapshot's metadata has an impossible length", path=path, offset=0)
     encoded_meta = read_at(_HEADER.size, meta_bytes)
     if zlib.crc32(encoded_meta, zlib.crc32(fixed[:-4])) != crc:
@@ -268,6 +276,6 @@ def _read_header(read_at: ReadAt, size: int, path: str) -> tuple[SnapshotMeta, b
         meta = _meta_decoder.decode(encoded_meta)
     if meta.is_point != (version == _POINT_VERSION):
         raise Damaged(f"snapshot {meta.snapshot_id} cannot have format {version}", path=path, offset=0)
-    if not meta.is_point:
+    if not meta.is_point and size is not None:
         meta = msgspec.structs.replace(meta, size_bytes=size)
     return meta, fixed + encoded_meta

@@ -1,12 +1,16 @@
 """A small value that is replaced atomically with one write and one sync.
 
-The file has two slots, each in a page of its own: sequence number, length, checksum, value. A new
-value is written to the slot that does not hold the durable value, so an incomplete write leaves the
-old value intact. The valid slot with the highest sequence number counts. This takes one fdatasync
-on a file that never grows, whereas writing and renaming a new file takes two syncs, one of them of
-the directory. A durable value is also copied into the other slot, without waiting, so that a page
-that becomes unreadable does no harm. Opening the file makes one slot durable before the other is
-overwritten. The idea is that of SQLite's and LMDB's double meta pages.
+The file has two slots, each in a page of its own: sequence number, length, checksum, value. The valid
+slot with the highest sequence number counts.
+
+- A new value is written to the slot that does not hold the durable value, so an incomplete write leaves
+  the old value intact.
+- A durable value is also copied into the other slot, without waiting, so that a page that becomes
+  unreadable does no harm.
+- Opening the file makes one slot durable before the other is overwritten.
+
+A replacement takes one fdatasync on a file that never grows, whereas writing and renaming a new file takes
+two syncs, one of them of the directory. The idea is that of SQLite's and LMDB's double meta pages.
 """
 
 from __future__ import annotations
@@ -27,6 +31,8 @@ VERSION: Final = 1
 SLOT_BYTES: Final = 4096
 """A page, so that writing one slot never affects the other."""
 _HEADER: Final = struct.Struct("<8sHHIQI")
+"""Magic, version, a reserved field, length of the value, sequence number, and checksum."""
+_CRC_BYTES: Final = 4
 VALUE_BYTES_MAX: Final = SLOT_BYTES - _HEADER.size
 
 
@@ -45,9 +51,9 @@ def encode_slot(magic: bytes, slot: Slot) -> bytes:
     """
     if len(slot.value) > VALUE_BYTES_MAX:
         raise ValueError(f"a value of {len(slot.value)} bytes does not fit into a slot ({VALUE_BYTES_MAX})")
-    covered = _HEADER.pack(magic, VERSION, 0, len(slot.value), slot.sequence, 0)[:-4]
+    covered = _HEADER.pack(magic, VERSION, 0, len(slot.value), slot.sequence, 0)[:-_CRC_BYTES]
     crc = zlib.crc32(slot.value, zlib.crc32(covered))
-    return (covered + crc.to_bytes(4, "little") + slot.value).ljust(SLOT_BYTES, b"\0")
+    return (covered + crc.to_bytes(_CRC_BYTES, "little") + slot.value).ljust(SLOT_BYTES, b"\0")
 
 
 def decode_slot(magic: bytes, page: bytes, path: str) -> Slot | None:
@@ -60,7 +66,8 @@ def decode_slot(magic: bytes, page: bytes, path: str) -> Slot | None:
         return None
     found_magic, version, _reserved, length, sequence, crc = _HEADER.unpack_from(page)
     value = page[_HEADER.size : _HEADER.size + length]
-    if found_magic != magic or len(value) != length or zlib.crc32(value, zlib.crc32(page[: _HEADER.size - 4])) != crc:
+    covered = page[: _HEADER.size - _CRC_BYTES]
+    if found_magic != magic or len(value) != length or zlib.crc32(value, zlib.crc32(covered)) != crc:
         return None
     if version > VERSION:
         raise NewerFormat(f"format {version} of this file is newer than this program knows ({VERSION})", path=path)
@@ -105,6 +112,7 @@ class TwoSlots:
             slots = read_slots(files, self._descriptor, magic, str(path))
             self._newest = newest_slot(slots, str(path), hint)
             self._durable_slot = slots.index(self._newest)
+            """The position, 0 or 1, of the slot that holds the durable value."""
             self._make_durable(is_copied=slots[0] == slots[1])
         self.is_dirty = False
 

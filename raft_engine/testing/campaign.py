@@ -37,11 +37,12 @@ class Tally:
     seeds: int = 0
     virtual_s: float = 0.0
     acknowledged: int = 0
+    """The number of acknowledged writes."""
     reads: int = 0
     rejoins: int = 0
-    """Nodes that were wiped, lost or restored from a copy."""
+    """The rejoins that were begun: nodes that were wiped, lost or restored from a copy."""
     returns: Counter[str] = field(default_factory=Counter)
-    """How many of those nodes became full members again, by the way in which they came back."""
+    """The rejoins that were completed: nodes that became full members again, counted by how they came back."""
     kinds: Counter[str] = field(default_factory=Counter)
     pairs: Counter[tuple[str, str]] = field(default_factory=Counter)
     failed: list[int] = field(default_factory=list)
@@ -133,7 +134,11 @@ def missing(total: Tally, hours: float, *, every_kind: bool = True) -> list[str]
 
 
 def repeat(seeds: Iterable[int], setting: Setting, total: Tally) -> list[str]:
-    """Run seeds again in a process with another hash seed. Return a complaint for each seed whose run differs."""
+    """Run seeds again in a process with another hash seed, and print how many runs differ.
+
+    Returns:
+        A complaint for each seed whose run differs.
+    """
     run = partial(tally_of, setting=setting)
     # a new process draws a new hash seed
     with multiprocessing.get_context("spawn").Pool(2) as pool:

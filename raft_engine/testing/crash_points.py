@@ -40,10 +40,9 @@ from __future__ import annotations
 import errno
 import random
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Final, Generic
@@ -57,6 +56,9 @@ from raft_engine.testing.sim.disk import SECTOR_BYTES, Loss, SimDisk, SimFiles, 
 __all__ = ["DATA", "Call", "CrashPointFailure", "Effort", "Report", "Script", "Subject", "explore"]
 
 _VIEWS_SHOWN: Final = 5
+_NOTHING_LOST: Final = 0
+_ALL_LOST: Final = 1
+"""The numbers that `losses` gives to the two extreme power losses."""
 _ERRORS: Final = (errno.EIO, errno.ENOSPC)
 
 
@@ -137,7 +139,7 @@ def explore(
     exploration = _Exploration(subject, script, effort, starts or Starts())
     exploration.power_losses()
     exploration.kills()
-    exploration.failed_calls()
+    exploration.failed_operations()
     exploration.altered_files()
     return exploration.report
 
@@ -146,8 +148,9 @@ class _Exploration(Generic[S, V]):
     """Checks all crash points of one script.
 
     A *step* is a change or a sync in the disk's journal. A *call* is a call of the store, and the opening
-    counts as the first. `legal` lists the contents that the store may show, and `where` describes the crash
-    point for the message of a failure.
+    counts as the first. An *operation* is a request of the store to the disk, such as a write or a rename.
+    `legal` lists the contents that the store may show, `where` describes the crash point for the message
+    of a failure, and `kind` is the name under which a check is counted in the report.
     """
 
     def __init__(self, subject: Subject[S, V], script: Script[S, V], effort: Effort, starts: Starts[V]) -> None:
@@ -156,7 +159,7 @@ class _Exploration(Generic[S, V]):
         self._effort = effort
         self._before = subject.blank if script.before is None else script.before
         self._checked_states: set[tuple[int, ...]] = set()
-        self._starts = starts
+        self._recovery_cache = starts
         self._occasions: Counter[str] = Counter()
         self.report = Report(script.name)
         self._recording = self._record()
@@ -188,26 +191,34 @@ class _Exploration(Generic[S, V]):
             where = f"{self._where(steps_done)}: killed"
             self._count("killed")
             if self._sample("killed, then went on", self._effort.kills_then_calls_every):
-                self._use_until_power_loss(disk_at_kill.copy(), legal, where)
-            self._cut_recoveries(disk_at_kill, legal, where, "killed")
+                self._cut_power_during_further_calls(disk_at_kill.copy(), legal, where)
+            self._cut_power_during_start(disk_at_kill, legal, where, "killed")
 
-    def failed_calls(self) -> None:
-        """Fail each disk call once, to each extent. Then kill the process or cut the power."""
-        names_by_number: dict[int, str] = {}  # the disk calls that the passes for earlier extents have reached
+    def failed_operations(self) -> None:
+        """Fail each disk operation once, to each extent. Then kill the process or cut the power."""
+        known_operations: list[str] = []  # their names, in the order in which the script reaches them
         for extent in Extent:
-            for number in count(1):
-                if number in names_by_number and not extent.applies_to(names_by_number[number]):
-                    continue
-                name = self._fail_disk_call(number, extent)
-                if name is None:
-                    break
-                names_by_number[number] = name
+            for number, name in enumerate(known_operations, 1):
+                if extent.applies_to(name):
+                    self._fail_operation(number, extent)
+            # The first extent applies to every operation, so its pass finds them all.
+            known_operations += self._fail_operations_after(len(known_operations), extent)
 
-    def _fail_disk_call(self, number: int, extent: Extent) -> str | None:
-        """Run the script with a failure of this disk call, and check the disk that is left.
+    def _fail_operations_after(self, last_known: int, extent: Extent) -> list[str]:
+        """Fail each disk operation after number `last_known` in turn, until the script ends. Return their names."""
+        names: list[str] = []
+        for number in count(last_known + 1):
+            name = self._fail_operation(number, extent)
+            if name is None:
+                break
+            names.append(name)
+        return names
+
+    def _fail_operation(self, number: int, extent: Extent) -> str | None:
+        """Run the script with a failure of this disk operation, and check the disk that is left.
 
         Returns:
-            The name of the disk call, or None if the script makes fewer than `number` disk calls.
+            The name of the operation, or None if the script has fewer than `number` operations.
         """
         error = _ERRORS[number % 2]
         files = FailingFiles(self._recording.start.copy(), number, error, extent, _dice("first"))
@@ -326,24 +337,25 @@ class _Exploration(Generic[S, V]):
         self._count(kind)
         if self._sample("go on", self._effort.go_on_every):
             disk = loss.disk()
-            self._judge_going_on(self._start(disk, legal, where), disk, where)
+            store = self._start(disk, legal, where)  # checks the content, as `_check_after_loss` does
+            self._check_further_calls_survive(store, disk, where)
         else:
             self._check_after_loss(loss, legal, where)
         if self._sample("recovery cut", self._effort.recoveries_every):
-            self._cut_recoveries(loss.disk(), legal, where, "recovery cut")
+            self._cut_power_during_start(loss.disk(), legal, where, "recovery cut")
         if self._sample("recovery failed", self._effort.failed_recoveries_every):
-            self._fail_recoveries(loss.disk(), legal, where)
+            self._fail_operations_during_start(loss.disk(), legal, where)
 
-    def _judge_going_on(self, store: S, disk: SimDisk, where: str) -> None:
+    def _check_further_calls_survive(self, store: S, disk: SimDisk, where: str) -> None:
         """Make further calls on a recovered store, and check that their effects survive a power loss."""
-        recording = self._go_on(store, disk, where)
+        recording = self._record_further_calls(store, disk, where)
         expected = [recording.final]
         self._check_after_loss(
             _lose_unsynced(disk), expected, f"{where}; then it went on, and all that was unsynced was lost"
         )
         self._count("went on")
 
-    def _use_until_power_loss(self, disk: SimDisk, legal: list[V], where: str) -> None:
+    def _cut_power_during_further_calls(self, disk: SimDisk, legal: list[V], where: str) -> None:
         """Start the store after a kill and make further calls. Let the power fail at each of their steps.
 
         A start may have read data that only the kernel's memory holds. The store must not overwrite
@@ -351,7 +363,7 @@ class _Exploration(Generic[S, V]):
         """
         disk.kill()
         store = self._start(disk, legal, where)
-        recording = self._go_on(store, disk, where)
+        recording = self._record_further_calls(store, disk, where)
         self._subject.close(store)
         replica = recording.start
         content_at_start = recording.stages[0][-1]
@@ -364,7 +376,7 @@ class _Exploration(Generic[S, V]):
                 )
                 self._count("killed, then went on")
 
-    def _go_on(self, store: S, disk: SimDisk, where: str) -> Recording[V]:
+    def _record_further_calls(self, store: S, disk: SimDisk, where: str) -> Recording[V]:
         """Make some further calls on a started store. Return a recording that begins with its
         present disk.
         """
@@ -393,36 +405,47 @@ class _Exploration(Generic[S, V]):
             _lose_unsynced(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost"
         )
 
-    def _cut_recoveries(self, disk: SimDisk, legal: list[V], where: str, kind: str) -> None:
+    def _cut_power_during_start(self, disk: SimDisk, legal: list[V], where: str, kind: str) -> None:
         """Kill the process on `disk`, and let the power fail at each step of the next start.
 
         The start first runs undisturbed, to record its steps. These steps are then repeated one by one on a
         replica of the disk. A power loss between them may leave any legal content. After the last step, the
         store has shown its content, so only that content is allowed.
         """
+
+        def is_sampled(_loss_number: int) -> bool:
+            return self._sample(kind, self._effort.cuts_every)
+
+        def is_extreme_or_sampled(loss_number: int) -> bool:
+            return loss_number in {_NOTHING_LOST, _ALL_LOST} or is_sampled(loss_number)
+
         replica = disk.copy()
         disk.kill()
+        steps, shown = self._record_start(disk, legal, where)
+        for steps_done, step in enumerate(steps, 1):
+            replica.repeat(step)
+            if steps_done < len(steps):
+                self._check_losses(replica, is_sampled, legal, kind, f"{where}; recovery cut after step {steps_done}")
+        self._check_losses(replica, is_extreme_or_sampled, [shown], kind, f"{where}; recovery cut after step {len(steps)}")
+
+    def _record_start(self, disk: SimDisk, legal: list[V], where: str) -> tuple[list[Step], V]:
+        """Start the store and close it. Return the steps of the start, and the content that it has shown."""
         journal: list[Step] = []
         disk.journal = journal
         store = self._start(disk, legal, where)
         shown = self._subject.look(store)
         steps_of_start = journal.copy()  # without the steps of the closing
         self._subject.close(store)
+        return steps_of_start, shown
 
-        def check_losses(steps_done: int, expected: list[V], *, required_count: int) -> None:
-            for loss in losses(replica, partial(self._sample_cut, kind, required_count)):
-                self._check_after_loss(loss, expected, f"{where}; recovery cut after step {steps_done}, {loss.what}")
-                self._count(kind)
+    def _check_losses(self, disk: SimDisk, is_due: Callable[[int], bool], legal: list[V], kind: str, where: str) -> None:
+        """Check the store after each possible power loss on `disk` whose number `is_due` accepts."""
+        for loss in losses(disk, is_due):
+            self._check_after_loss(loss, legal, f"{where}, {loss.what}")
+            self._count(kind)
 
-        for steps_done, step in enumerate(steps_of_start, 1):
-            replica.repeat(step)
-            if steps_done < len(steps_of_start):
-                check_losses(steps_done, legal, required_count=0)
-        # After the last step, the first two losses are always tried: "nothing lost" and "all lost".
-        check_losses(len(steps_of_start), [shown], required_count=2)
-
-    def _fail_recoveries(self, disk: SimDisk, legal: list[V], where: str) -> None:
-        """Let each disk call of a start fail in turn. The next start must show a legal content, and keep it."""
+    def _fail_operations_during_start(self, disk: SimDisk, legal: list[V], where: str) -> None:
+        """Let each disk operation of a start fail in turn. The next start must show a legal content, and keep it."""
         for number in count(1):
             files = FailingFiles(disk.copy(), number, _ERRORS[number % 2], Extent.NOT_DONE, _dice("again"))
             try:
@@ -458,14 +481,14 @@ class _Exploration(Generic[S, V]):
         """Check what the store shows after a power loss. The store is started only if the result is
         not cached.
         """
-        found = self._starts.shown(loss)
+        found = self._recovery_cache.shown(loss)
         if found is not None:
             self._compare(found, legal, where)
             return
         files = WatchedFiles(loss.disk(), _dice("again"))
         store, found = self._open(files, legal, where)
         self._subject.close(store)
-        self._starts.note(loss, files, found)
+        self._recovery_cache.note(loss, files, found)
 
     def _start_and_close(self, disk: SimDisk, legal: list[V], where: str) -> V:
         """Start the store, check its content, close it, and return the content."""
@@ -508,10 +531,6 @@ class _Exploration(Generic[S, V]):
         """
         self._occasions[kind] += 1
         return (self._occasions[kind] + len(self._script.name)) % every == 0
-
-    def _sample_cut(self, kind: str, required_count: int, number: int) -> bool:
-        """Return whether to try the loss with this number: the first `required_count`, and a sample of the rest."""
-        return number < required_count or self._sample(kind, self._effort.cuts_every)
 
     def _count(self, kind: str) -> None:
         self.report.points[kind] += 1

@@ -24,7 +24,7 @@ first time."""
 
 @dataclass(frozen=True)
 class Call(Generic[S, V]):
-    """One step of a script.
+    """One call of a script.
 
     Attributes:
         do: Makes the call, and returns the store for the next call.
@@ -107,18 +107,23 @@ class Recording(Generic[V]):
         """The content of the store after the last recorded call."""
         return self.stages[-1][-1]
 
-    def completed(self, done: int) -> int:
-        """Return how many calls have returned when `done` steps of the journal are done."""
-        return sum(end <= done for end in self.ends)
+    def completed(self, steps_done: int) -> int:
+        """Return how many calls have returned when `steps_done` steps of the journal are done."""
+        return sum(end <= steps_done for end in self.ends)
 
-    def legal(self, completed: int, before: V) -> list[V]:
-        """Return the states that are allowed when `completed` calls have returned and the next one
+    def legal(self, calls_returned: int, before: V) -> list[V]:
+        """Return the states that are allowed when `calls_returned` calls have returned and the next one
         may have begun. `before` is the content before the opening.
 
         The oldest allowed state is that after the last promise. Every stage of a later call is allowed too.
         """
-        durable_calls = max((number + 1 for number in range(completed) if self.promises[number]), default=0)
-        views = [self.stages[durable_calls - 1][-1] if durable_calls else before]
-        for stages in self.stages[durable_calls : completed + 1]:
+        last_promise = max((number for number in range(calls_returned) if self.promises[number]), default=None)
+        if last_promise is None:
+            views = [before]
+            first_unpromised = 0
+        else:
+            views = [self.stages[last_promise][-1]]
+            first_unpromised = last_promise + 1
+        for stages in self.stages[first_unpromised : calls_returned + 1]:
             views += [stage for stage in stages if stage not in views]
         return views

@@ -51,7 +51,7 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
     Args:
         examples: The values to draw for fields of these names.
         depth: The remaining levels of nesting. At 0 and below, collections are empty and optional values
-            are None, so that recursive types end.
+            are None, so that recursive types end. Required fields still nest, down to `_LOWEST_DEPTH`.
 
     Raises:
         CannotDraw: The type is unknown, or its nesting does not end.
@@ -67,7 +67,8 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
     annotation = bare(annotation)
     cls: Any = get_origin(annotation) or annotation
     type_arguments = get_args(annotation)
-    count = chance.randrange(4) if depth > 0 else 0
+    # Only collections use this number. Drawing it later would change the values that a seed gives.
+    item_count = chance.randrange(4) if depth > 0 else 0
     if cls in _SAMPLES:
         return chance.choice(_SAMPLES[cls])
     if cls is Literal:
@@ -81,7 +82,7 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
     if issubclass(cls, Enum):
         return chance.choice([*cls])
     if cls in MAPPINGS or cls in SEQUENCES or is_abstract_collection(cls):
-        return _collection(cls, type_arguments, count, draw_part)
+        return _collection(cls, type_arguments, item_count, draw_part)
     return _instance(cls, chance, draw_field)
 
 

@@ -1,6 +1,8 @@
 """Explains a failed simulation: the broken guarantee, the fewest faults that cause it, and the last
 steps before it.
 
+A fault's *serial* is the number that identifies it in a run.
+
 For a simulation of your own, with your settings or your state machine, pass a function that runs a
 schedule:
 
@@ -77,16 +79,16 @@ class FailureReport:
     def _search_lines(self) -> list[str]:
         """Return the size of the shortest failing schedule, and how the search for it went."""
         minimised = self.minimised
-        size = f"schedule        {_size(minimised.failure, minimised.schedule)}"
+        shortest = f"schedule        {_size(minimised.failure, minimised.schedule)}"
         if not minimised.trials:
-            return [f"{size}, no shorter one was looked for"]
-        sizes = f"{size} (at first {_size(self.first, self.schedule)})"
+            return [f"{shortest}, no shorter one was looked for"]
+        shortest_and_first = f"{shortest} (at first {_size(self.first, self.schedule)})"
         tried = f"                {minimised.trials} shorter ones tried in {minimised.took_s:.0f} s"
         if not minimised.failure.serials:
-            return [sizes, tried]
-        if minimised.is_minimal:
-            return [sizes, f"{tried}: each of them is needed"]
-        return [sizes, f"{tried}: the search timed out before it had tried leaving out each fault"]
+            return [shortest_and_first, tried]
+        if minimised.is_minimal:  # "them" are the faults that the first line counts
+            return [shortest_and_first, f"{tried}: each of them is needed"]
+        return [shortest_and_first, f"{tried}: the search timed out before it had tried leaving out each fault"]
 
     def _fault_lines(self) -> list[str]:
         """Return a table of the last faults of the shortest failing schedule."""
@@ -146,8 +148,9 @@ def explain(
 
 
 def selection(schedule: Schedule, failure: SimulationFailed) -> str:
-    """Return the options that select exactly the faults of `schedule`: `--without` or `--only`,
-    whichever is shorter.
+    """Return the options that select exactly the faults of `schedule`.
+
+    That is `--without`, unless the schedule itself names the faults to keep (`AllBut`) and `--only` is shorter.
     """
     left_out = numbers(failure.left_out)
     kept = numbers(failure.serials)

@@ -20,18 +20,22 @@ Each seed selects three to seven nodes, some settings, and some of these faults:
 - Copies: Directories are copied and put back, clusters move to copies, and clones run next to their
   originals. Wipes are undone, machines are suspended, and a leader's memory is restored.
 
-`--profile copies` enables the faults under "Copies". In those runs, nodes exchange the history of their
-starts, as they do over TCP. With `--profile points`, all or most nodes keep their state in a file on
-the simulated disk and take checkpoint snapshots. `--profile stalls` enables those under "Stalls", and
-`--profile slow` those under "Slowness". `--profile mixed` uses `rejoins`, `copies`, `stalls` and `slow`
-for one seed in ten each, and `points` for two.
+Some faults and settings need a `--profile`:
+
+- `copies` enables the faults under "Copies". Nodes then exchange the history of their starts, as they
+  do over TCP.
+- `points` lets all or most nodes keep their state in a file on the simulated disk, and take checkpoint
+  snapshots.
+- `stalls` enables the faults under "Stalls".
+- `slow` enables the faults under "Slowness".
+- `mixed` uses `rejoins`, `copies`, `stalls` and `slow` for one seed in ten each, and `points` for two.
 """
 
 from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import NamedTuple
@@ -97,7 +101,7 @@ _COPY_KINDS: dict[str, Sequence[float]] = {
 """What operators do to directories and machines."""
 
 _RESETS = (0.0, 0.3, 1.5)
-"""The possible rates of connection resets. Every seed draws one, except in the mode "focus"."""
+"""The possible rates of connection resets. Every seed draws one, unless its mode has a calm network."""
 _MEMBERSHIP = {"losses_per_s", "changes_per_s"}
 _TARGETED = [
     "contests_per_s",
@@ -111,23 +115,53 @@ _TARGETED = [
     "partitions_per_s",
     "triggers_per_s",
 ]
-"""The kinds of which a seed in the mode "focus" has exactly one."""
+"""The kinds of which a seed in the mode `_FOCUS` has exactly one."""
 _FAST_TIMERS = _Timers(150, 300, 50)
 _ETCD_TIMERS = _Timers(1000, 2000, 100)
 """etcd's defaults, in which the longest election timeout is twice the shortest."""
 _TIMERS = [_FAST_TIMERS, _Timers(150, 200, 50), _ETCD_TIMERS]
 
 
+class _Mode(NamedTuple):
+    """How many kinds of faults a seed combines, and how strong they are.
+
+    Attributes:
+        choose_kinds: Draws the kinds of a run, given the candidates.
+        only_high_rates: Each kind has one of its two highest rates.
+        has_calm_network: Messages have the shortest delay, and connections are not reset.
+    """
+
+    choose_kinds: Callable[[random.Random, list[str]], list[str]]
+    only_high_rates: bool
+    has_calm_network: bool
+
+
+def _most_kinds(chance: random.Random, candidates: list[str]) -> list[str]:
+    return [kind for kind in candidates if chance.random() < 0.7]
+
+
+def _four_kinds(chance: random.Random, candidates: list[str]) -> list[str]:
+    return chance.sample(candidates, 4)
+
+
+def _one_targeted_kind(chance: random.Random, _candidates: list[str]) -> list[str]:
+    """Return a single kind, because other faults can hide its effects."""
+    return [chance.choice(_TARGETED)]
+
+
+_STORM = _Mode(_most_kinds, only_high_rates=False, has_calm_network=False)
+_FEW = _Mode(_four_kinds, only_high_rates=True, has_calm_network=False)
+_FOCUS = _Mode(_one_targeted_kind, only_high_rates=True, has_calm_network=True)
+
+
 def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return the fault profile of `seed`. `nodes` fixes the size of the cluster.
 
-    The seed draws one of three modes. A "storm" has most kinds of faults at once, and "mixed" has four
-    kinds. "focus" has a single kind, because other faults can hide its effects. The last two modes use only
-    the two highest rates of a kind. The mode "mixed" has nothing to do with `--profile mixed`.
+    Depending on the seed, the profile has most kinds of faults at once, four kinds, or a single kind.
     """
     chance = _stream("weather", seed)
     # All of these draws share one stream, so another order would give every seed another profile.
-    mode = chance.choice(["storm", "storm", "mixed", "focus", "focus"])
+    mode = chance.choice([_STORM, _STORM, _FEW, _FOCUS, _FOCUS])
     kinds = _draw_kinds(chance, mode)
     timers = chance.choice(_TIMERS)
     faults = _draw_faults(seed, chance, mode, kinds)
@@ -137,29 +171,30 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     return FaultProfile(size, spares, faults, config)
 
 
-def _draw_kinds(chance: random.Random, mode: str) -> list[str]:
+def _draw_kinds(chance: random.Random, mode: _Mode) -> list[str]:
     """Return the kinds of faults that occur in a run."""
-    omits_membership_faults = chance.random() < 0.5
-    candidates = sorted(_KINDS.keys() - _MEMBERSHIP if omits_membership_faults else _KINDS.keys())
-    if mode == "storm":
-        return [kind for kind in candidates if chance.random() < 0.7]
-    if mode == "mixed":
-        return chance.sample(candidates, 4)
-    return [chance.choice(_TARGETED)]
+    omitted: set[str] = _MEMBERSHIP if chance.random() < 0.5 else set()
+    candidates = sorted(_KINDS.keys() - omitted)
+    return mode.choose_kinds(chance, candidates)
 
 
-def _draw_faults(seed: int, chance: random.Random, mode: str, kinds: Sequence[str]) -> Faults:
+def _possible_rates(kind: str, mode: _Mode) -> Sequence[float]:
+    rates = _KINDS[kind]
+    return rates[-2:] if mode.only_high_rates else rates
+
+
+def _draw_faults(seed: int, chance: random.Random, mode: _Mode, kinds: Sequence[str]) -> Faults:
     """Return a rate for each of `kinds`, together with the delays and the load of the clients."""
     choose = chance.choice
-    rates = {kind: choose(_KINDS[kind] if mode == "storm" else _KINDS[kind][-2:]) for kind in kinds}
+    rates = {kind: choose(_possible_rates(kind, mode)) for kind in kinds}
     return replace(
         CALM,
         **rates,
-        delay_ms_max=3.0 if mode == "focus" else choose([3.0, 20.0, 60.0]),
+        delay_ms_max=3.0 if mode.has_calm_network else choose([3.0, 20.0, 60.0]),
         fsync_ms_max=choose([1.0, 8.0, 40.0, 150.0]),
         writes_per_s=choose([5.0, 20.0, 60.0]),
         reads_per_s=choose([5.0, 30.0]),
-        resets_per_s=0.0 if mode == "focus" else _stream("resets", seed).choice(_RESETS),
+        resets_per_s=0.0 if mode.has_calm_network else _stream("resets", seed).choice(_RESETS),
         starvations_per_s=_stream("starvations", seed).choice([0.0, 0.0, 0.0, 1.0]),
     )
 
@@ -187,13 +222,17 @@ def _draw_config(seed: int, chance: random.Random, timers: _Timers) -> Config:
 
 def _draw_size(seed: int, chance: random.Random, nodes: int | None) -> int:
     """Return the size of the cluster. Only one seed in ten has 6 or 7 nodes, because large clusters run slowly."""
-    if nodes is None and seed % 10 == 2:
-        return 6 + (seed // 10) % 2
+    tens, last_digit = divmod(seed, 10)
+    if nodes is None and last_digit == 2:
+        return 6 if tens % 2 == 0 else 7
     return nodes or chance.choice([3, 3, 3, 4, 5])
 
 
 def _stream(name: str, seed: int) -> random.Random:
-    """Return the random numbers for one purpose. A new draw gets its own stream, so that every seed keeps its other draws."""
+    """Return the random numbers for one purpose. A new draw gets its own stream, so that every seed keeps its other draws.
+
+    The name is a part of the stream's seed, so it must not change. In these names, "weather" means the mix of faults.
+    """
     return random.Random(f"{name} {seed}")  # noqa: S311 (a simulation must be repeatable)
 
 
@@ -249,8 +288,8 @@ def _copies_rates_of(seed: int) -> dict[str, float]:
     rates = {kind: _KINDS[kind][0] if chance.random() < 0.25 else 0.0 for kind in sorted(_KINDS)}
     for kind, choices in sorted(_COPY_KINDS.items()):
         rates[kind] = chance.choice(choices) if chance.random() < 0.7 else 0.0
-    rates["rejoins_per_s"] = 0.5 if rates["undone_wipes_per_s"] else 0.0
-    rates["changes_per_s"] /= 3
+    rates["rejoins_per_s"] = 0.5 if rates["undone_wipes_per_s"] else 0.0  # a wipe must happen before it can be undone
+    rates["changes_per_s"] /= 3  # rare, because no node is wiped during a membership change
     rates["resumes_per_s"] = _stream("resumes", seed).choice([0.0, 0.5])
     return rates
 
@@ -339,6 +378,7 @@ def simulate(
 
     Args:
         profile: A key of `FAULT_PROFILES`.
+        without: The serial numbers of faults to leave out.
 
     Raises:
         SimulationFailed: A guarantee is broken; the message has the seed and the last steps.

@@ -111,11 +111,11 @@ def _blank(term: int, first: int, last: int) -> Op:
     return append(blanks(first, last, term))
 
 
-def _purge(term: int, index: int) -> Op:
+def _purge_to(term: int, index: int) -> Op:
     return purge(log_id(term, index))
 
 
-def _reset(term: int, index: int) -> Op:
+def _reset_to(term: int, index: int) -> Op:
     return reset(log_id(term, index))
 
 
@@ -159,7 +159,8 @@ def script(name: str, *ops: Op) -> Script[OpenedLog, LogView]:
         name: Its name in reports.
         *ops: The calls to make on the log.
     """
-    return Script(name, [Call(str(op), partial(_perform, op), partial(stages, op), op in {SYNC, REOPEN}) for op in ops])
+    calls = [Call(str(op), partial(_perform, op), partial(stages, op), is_promise=op in {SYNC, REOPEN}) for op in ops]
+    return Script(name, calls)
 
 
 def _go_on(recovered: LogView) -> Sequence[Call[OpenedLog, LogView]]:
@@ -262,9 +263,9 @@ def mixed_script(seed: int) -> Script[OpenedLog, LogView]:
 _FULL: Final = SEGMENT_BYTES - SEGMENT_HEADER_BYTES - SEAL_BYTES - HEADER_BYTES
 """Data bytes of the one entry that fills a segment to its last byte."""
 
-_TWO_PURGED: Final = (_fill(1, 1, 17), SYNC, _purge(1, 12))
+_TWO_PURGED: Final = (_fill(1, 1, 17), SYNC, _purge_to(1, 12))
 """Two segments are removed from the log, so that new ones can reuse their files."""
-_RESET: Final = (_fill(1, 1, 17), SYNC, _reset(2, 30))
+_RESET: Final = (_fill(1, 1, 17), SYNC, _reset_to(2, 30))
 """All segments are removed from the log at once, for a snapshot beyond its end."""
 _TO_SECTOR: Final = SECTOR_BYTES - SEGMENT_HEADER_BYTES - BATCH_SEAL_BYTES - HEADER_BYTES
 """The number of data bytes with which the first entry of a reused segment ends exactly at the end
@@ -279,6 +280,7 @@ def _forger() -> Entry:
     the file is reused, the scripts write the real entry 10 at that very place. If that write is torn
     there, recovery must not take the stale bytes for entries.
     """
+    # Entry 1 is in a new file, whose seals are shorter than those of the reused file in `_TO_SECTOR`.
     padding_to_sector = bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - SEAL_BYTES - HEADER_BYTES)
     records = b"".join(entry(1, index, b"forged").record for index in range(10, 18))
     return entry(1, 1, padding_to_sector + records)
@@ -291,10 +293,10 @@ def _pairs(term: int, first: int, last: int) -> list[Op]:
 
 def _purge_and_refill(first: int) -> list[Op]:
     """Return the calls that purge all but the two entries before `first`, and append six entries from there."""
-    return [_purge(1, first - 3), _fill(1, first, first + 5), SYNC]
+    return [_purge_to(1, first - 3), _fill(1, first, first + 5), SYNC]
 
 
-# In a long script, a line holds the calls that become durable together.
+# In a long script, a line holds the calls that become durable together. `*(...)` only keeps them on one line.
 LOG_SCRIPTS: Final = (
     script("append one", _blank(1, 1, 1), SYNC),
     script("append in batches", _fill(1, 1, 4), SYNC, _fill(1, 5, 6), SYNC, _blank(1, 7, 9), SYNC),
@@ -304,8 +306,8 @@ LOG_SCRIPTS: Final = (
     script("batches over segments", _fill(1, 1, 5), SYNC, _fill(1, 6, 14), SYNC, _blank(1, 15, 16), SYNC),
     script("entries larger than a segment", _fill(1, 1, 2, 3000), SYNC, _fill(2, 3, 3, 5000), SYNC),
     script("a segment filled to the last byte", _fill(1, 1, 1, _FULL), SYNC, _blank(1, 2, 3), SYNC),
-    script("a segment with room for a seal", _fill(1, 1, 1, _FULL - 16), SYNC, _blank(1, 2, 2), SYNC),
-    script("a segment with room for half a seal", _fill(1, 1, 1, _FULL - 8), SYNC, _blank(1, 2, 2), SYNC),
+    script("a segment with room for a seal", _fill(1, 1, 1, _FULL - SEAL_BYTES), SYNC, _blank(1, 2, 2), SYNC),
+    script("a segment with room for half a seal", _fill(1, 1, 1, _FULL - SEAL_BYTES // 2), SYNC, _blank(1, 2, 2), SYNC),
     script("a segment one byte too small", _fill(1, 1, 1, _FULL + 1), SYNC, _blank(1, 2, 2), SYNC),
     script("entries of a sector", _fill(1, 1, 3, _SECTOR_ENTRY_BYTES), SYNC, _fill(1, 4, 7, _SECTOR_ENTRY_BYTES), SYNC),
     script("entries of zeros", append([entry(1, at, bytes(400)) for at in range(1, 4)]), SYNC, _blank(1, 4, 4), SYNC),
@@ -334,24 +336,24 @@ LOG_SCRIPTS: Final = (
         *(truncate(2), _fill(3, 3, 4), SYNC),
     ),
     script("a shorter tail, then a start", _fill(1, 1, 4), SYNC, truncate(1), _blank(2, 2, 2), REOPEN, SYNC),
-    script("purge in a segment", _fill(1, 1, 4), SYNC, _purge(1, 2), SYNC, _blank(1, 5, 6), SYNC),
-    script("purge segments", _fill(1, 1, 17), SYNC, _purge(1, 12), _fill(1, 18, 20), SYNC),
-    script("purge everything", _fill(1, 1, 9), SYNC, _purge(1, 9), SYNC, _blank(1, 10, 11), SYNC),
-    script("purge beyond the end", _fill(1, 1, 9), SYNC, _purge(2, 30), _blank(2, 31, 32), SYNC),
-    script("purge step by step", _fill(1, 1, 13), SYNC, *(_purge(1, at) for at in (2, 5, 6, 11)), SYNC),
-    script("purge what was not synced", _fill(1, 1, 13), _purge(1, 8), _blank(1, 14, 14), SYNC),
-    script("purge, then truncate to it", _fill(1, 1, 9), SYNC, _purge(1, 7), truncate(7), SYNC),
-    script("truncate, then purge", _fill(1, 1, 13), SYNC, truncate(9), _purge(1, 9), SYNC),
-    script("reset", _fill(1, 1, 9), SYNC, _reset(2, 7), SYNC, _fill(2, 8, 12), SYNC),
-    script("reset a new log", _reset(3, 40), SYNC, _blank(3, 41, 43), SYNC),
-    script("reset backwards", _fill(1, 1, 9), SYNC, _reset(2, 3), _blank(2, 4, 5), SYNC),
-    script("reset twice", _fill(1, 1, 7), _reset(2, 3), _blank(2, 4, 5), _reset(2, 5), SYNC),
+    script("purge in a segment", _fill(1, 1, 4), SYNC, _purge_to(1, 2), SYNC, _blank(1, 5, 6), SYNC),
+    script("purge segments", _fill(1, 1, 17), SYNC, _purge_to(1, 12), _fill(1, 18, 20), SYNC),
+    script("purge everything", _fill(1, 1, 9), SYNC, _purge_to(1, 9), SYNC, _blank(1, 10, 11), SYNC),
+    script("purge beyond the end", _fill(1, 1, 9), SYNC, _purge_to(2, 30), _blank(2, 31, 32), SYNC),
+    script("purge step by step", _fill(1, 1, 13), SYNC, *(_purge_to(1, at) for at in (2, 5, 6, 11)), SYNC),
+    script("purge what was not synced", _fill(1, 1, 13), _purge_to(1, 8), _blank(1, 14, 14), SYNC),
+    script("purge, then truncate to it", _fill(1, 1, 9), SYNC, _purge_to(1, 7), truncate(7), SYNC),
+    script("truncate, then purge", _fill(1, 1, 13), SYNC, truncate(9), _purge_to(1, 9), SYNC),
+    script("reset", _fill(1, 1, 9), SYNC, _reset_to(2, 7), SYNC, _fill(2, 8, 12), SYNC),
+    script("reset a new log", _reset_to(3, 40), SYNC, _blank(3, 41, 43), SYNC),
+    script("reset backwards", _fill(1, 1, 9), SYNC, _reset_to(2, 3), _blank(2, 4, 5), SYNC),
+    script("reset twice", _fill(1, 1, 7), _reset_to(2, 3), _blank(2, 4, 5), _reset_to(2, 5), SYNC),
     script("started again and again", _fill(1, 1, 3), REOPEN, _fill(1, 4, 8), REOPEN, REOPEN, save(vote(2)), REOPEN),
     script(
         "members come and go",
         *(append([membership_entry(1, 1, 1), *blanks(2, 3), membership_entry(1, 4, 1, 2, 3)]), SYNC),
         *(append([membership_entry(1, 5, 2, 3), *large(1, 6, 9)]), truncate(4), append([membership_entry(2, 5, 1)]), SYNC),
-        *(_purge(1, 4), SYNC),
+        *(_purge_to(1, 4), SYNC),
     ),
     script("a segment used again", *_TWO_PURGED, _fill(1, 18, 26), SYNC, _blank(1, 27, 28), SYNC),
     script(
@@ -382,18 +384,18 @@ LOG_SCRIPTS: Final = (
         "a segment used again, a start, and used again",
         *(*_TWO_PURGED, REOPEN),
         *(_fill(1, 18, 27), REOPEN),
-        *(_purge(1, 22), _fill(1, 28, 36), SYNC),
+        *(_purge_to(1, 22), _fill(1, 28, 36), SYNC),
     ),
     script(
         "a segment used again behind one that was filled",
         *(_fill(1, 1, 1, _FULL), _fill(1, 2, 6), SYNC),
-        *(_purge(1, 1), _fill(1, 7, 10), SYNC),
+        *(_purge_to(1, 1), _fill(1, 7, 10), SYNC),
         *(_fill(1, 11, 11), SYNC),
     ),
     script(
         "a segment used again that holds what looks like later entries",
         *(append([_forger()]), _fill(1, 2, 7), SYNC),
-        *(_purge(1, 4), append([entry(1, 8, bytes(900))]), SYNC),
+        *(_purge_to(1, 4), append([entry(1, 8, bytes(900))]), SYNC),
         *(append([entry(1, 9, bytes(_TO_SECTOR)), *blanks(10, 16)]), SYNC),
         *(_blank(1, 17, 18), SYNC),
     ),
@@ -406,23 +408,23 @@ LOG_SCRIPTS: Final = (
         "segments used again after a reset, starts between",
         *(*_RESET, REOPEN),
         *(_fill(2, 31, 38), REOPEN),
-        *(_reset(3, 50), _fill(3, 51, 57), SYNC),
+        *(_reset_to(3, 50), _fill(3, 51, 57), SYNC),
     ),
     script(
         "segments used again after resets among entries that come again",
         *(_fill(1, 1, 17), SYNC),
-        *(_reset(2, 12), _fill(2, 13, 24), SYNC),
-        *(_reset(3, 16), _fill(3, 17, 24), truncate(20), _blank(4, 21, 22), SYNC),
+        *(_reset_to(2, 12), _fill(2, 13, 24), SYNC),
+        *(_reset_to(3, 16), _fill(3, 17, 24), truncate(20), _blank(4, 21, 22), SYNC),
     ),
     script(
         "segments used again after a reset and before a purge",
-        *(_fill(1, 1, 17), _reset(2, 30), _fill(2, 31, 44), SYNC),
-        *(_purge(2, 42), _fill(2, 45, 56), SYNC),
+        *(_fill(1, 1, 17), _reset_to(2, 30), _fill(2, 31, 44), SYNC),
+        *(_purge_to(2, 42), _fill(2, 45, 56), SYNC),
     ),
     script(
         "a segment used again after a reset that holds what looks like later entries",
         *(append([_forger()]), SYNC),
-        *(_reset(1, 8), append([entry(1, 9, bytes(_TO_SECTOR)), *blanks(10, 16)]), SYNC),
+        *(_reset_to(1, 8), append([entry(1, 9, bytes(_TO_SECTOR)), *blanks(10, 16)]), SYNC),
         *(_blank(1, 17, 18), SYNC),
     ),
     *(mixed_script(seed) for seed in range(1, 9)),

@@ -81,19 +81,25 @@ class MemoryCluster:
     def __init__(self, makers: dict[int, Callable[[], Replicated]], clock: Clock | None = None) -> None:
         self.clock = clock or Clock()
         self.log: list[Entry] = []
-        self.nodes = {node: self._made(make) for node, make in makers.items()}
+        self.nodes = {node: self._prepared_machine(make) for node, make in makers.items()}
         self.guard = threading.RLock()
+        """The lock that a client holds while it uses the members or the log."""
         self._announce()
 
-    def _made(self, make: Callable[[], Replicated]) -> Replicated:
+    def _prepared_machine(self, make: Callable[[], Replicated]) -> Replicated:
         machine = made_by(make)
         machine.raft_prepare()
         machine.raft_state.leases.now = lambda: self.clock.now_ms / 1000
         return machine
 
     def _announce(self) -> None:
-        """Write the entries with which the members announce their versions of the class, as far as they are due."""
-        for _ in range(2):  # the first pass writes the versions, which may make the programs due
+        """Write the entries in which the members tell each other what they run.
+
+        A member writes two kinds of entries: *reports* of the versions of commands and recipes that it
+        understands, and an *announcement* of its program, which describes its class. The announcement may
+        have to wait until the reports are applied (`due_entries`), so each member is asked twice.
+        """
+        for _ in range(2):
             for node, machine in self.nodes.items():
                 for data in due_entries(machine.raft_state, node, self.nodes, has_snapshot=False):
                     self.write(data)
@@ -122,7 +128,7 @@ class MemoryCluster:
 
     def restarted(self, make: Callable[[], Replicated], snapshot: Snapshot | None) -> Replicated:
         """Return a new object that has restored a snapshot, if any, and applied the rest of the log."""
-        machine = self._made(make)
+        machine = self._prepared_machine(make)
         covered, chunks = snapshot or (0, [])
         if chunks:
             machine.restore(chunks, LogId(Term(1), NodeId(1), LogIndex(covered)))
@@ -139,6 +145,14 @@ class MemoryCluster:
         machine = make()
         machine.raft_connect(MemoryClient(self, node, machine))
         return machine
+
+
+def _is_watched_query(request: Request) -> bool:
+    """Return whether `request` was made by `recipes/watching.py`.
+
+    A query names no program, so its field `program` holds an option instead. A plain call has no such field.
+    """
+    return getattr(decode_any_call(request.data), "program", "") == WATCHED
 
 
 class MemoryClient:
@@ -167,30 +181,43 @@ class MemoryClient:
         The calling object is either a separate client, which gets an encoded reply as from `connect`,
         or the member itself, which gets the outcome directly.
         """
-        if self._machine is not self._cluster.nodes[self._node]:
+        is_separate_client = self._machine is not self._cluster.nodes[self._node]
+        if is_separate_client:
             return request.finish(reply_to_command(outcome))
-        return request.finish(outcome, is_own=True) if isinstance(outcome, Reply | Failure) else outcome
+        if isinstance(outcome, Reply | Failure):
+            return request.finish(outcome, is_own=True)
+        return outcome  # any other value needs no decoding
 
     def call(self, request: Request) -> Any:
-        def call(_machine: Replicated) -> Any:
+        def run_command(_machine: Replicated) -> Any:
             self._cluster.note_time(self._node)
-            return self._finish(request, self._cluster.call(self._node, request.data)[self._node])
+            outcome_by_member = self._cluster.call(self._node, request.data)
+            return self._finish(request, outcome_by_member[self._node])
 
-        return self._run(call)
+        return self._run(run_command)
 
     def query(self, request: Request) -> Any:
         return self._run(lambda machine: self._finish(request, machine.raft_outcome(request.data, self._cluster.nodes)))
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        async def watch() -> Reply:
+        """Answer one poll of a caller that waits for the result of a query to change.
+
+        Args:
+            unless: The result that the caller already has, or None in its first poll. It is not compared
+                here: the method only sleeps briefly, and the caller asks again if nothing has changed.
+            wait_s: The longest time to sleep.
+        """
+
+        async def poll() -> Reply:
             if unless is not None:
                 await self.style.sleep(min(wait_s, WATCH_S))
             with self._cluster.guard:
-                if getattr(decode_any_call(request.data), "program", "") == WATCHED:
+                if _is_watched_query(request):
+                    # Such a query judges leases by their recorded ages, so it sees no expiry until those are written.
                     self._cluster.note_time(self._node)
                 return as_reply(self._cluster.nodes[self._node].raft_outcome(request.data))
 
-        return self.style.run(watch())
+        return self.style.run(poll())
 
     def read(self, function: Callable[[Any], Any]) -> Any:
         return self._run(lambda machine: detached(machine.raft_reading(function), machine))

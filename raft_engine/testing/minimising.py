@@ -137,7 +137,8 @@ class _Search:
         if self._fails_during_faults():
             self._cut_at_failure()
             return
-        if self.failure.phase == ANSWERS and self.best.heal:
+        fails_in_check_of_client_answers = self.failure.phase == ANSWERS
+        if fails_in_check_of_client_answers and self.best.heal:
             self._try(replace(self.best, heal=False))  # the answers may be wrong even without the healing
         self._bisect_duration()
 
@@ -185,7 +186,8 @@ class _Search:
 
     def _try_only(self, serials: Sequence[int]) -> bool:
         """Try the best schedule with no other faults than `serials`."""
-        return self._try(replace(self.best, without=AllBut(frozenset(serials))))
+        other_faults = AllBut(frozenset(serials))
+        return self._try(replace(self.best, without=other_faults))
 
     def _try(self, schedule: Schedule) -> bool:
         """Run a schedule. If it breaks the same guarantee, keep it and return True.

@@ -99,7 +99,7 @@ def check_replicated(
     tests = [_Run({1: make, 2: make}, examples, f"{seed}/{run}") for run in range(runs)]
     for test in tests:
         for _ in range(calls):
-            test.call(test.cluster.nodes[1], 1)
+            test.call(client=test.cluster.nodes[1], node=1)
             if test.chance.random() < RESTART_CHANCE:
                 test.restart(2, make, "node 2 restarts")
             test.compare(1, 2)
@@ -194,7 +194,8 @@ class _Run:
     def roll_out(self, make: Make, what: str, clients: list[Replicated], calls: int) -> None:
         """Restart nodes 1, 2 and 3 with the version `make`, with calls after each restart. Then compare them."""
         for node in (1, 2, 3):
-            self.restart(node, make, f"node {node} {what}", replays=node == 1)
+            replays = node == 1  # the other nodes restore a snapshot
+            self.restart(node, make, f"node {node} {what}", replays=replays)
             self.work(clients, calls)
         self.compare(1, 2, 3)
 

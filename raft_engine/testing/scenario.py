@@ -31,8 +31,8 @@ from pathlib import Path
 from raft_engine.testing.scenarios.cluster import Cluster
 from raft_engine.testing.scenarios.commands import ScenarioError, new_cluster, perform, usages
 
-LINE = "----"
-NOTHING = "ok"
+SEPARATOR = "----"
+NO_OUTPUT = "ok"
 
 
 @dataclass(frozen=True)
@@ -75,9 +75,9 @@ def parse(text: str) -> list[Step]:
 
 def _find_separator(lines: Sequence[str], start: int) -> int:
     """Return the index of the `----` that follows the commands at `start`."""
-    end = _end_of_block(lines, start, lambda line: _has_text(line) and line != LINE)
-    if end == len(lines) or lines[end] != LINE:
-        raise ScenarioError(f"line {start + 1}: {lines[start]!r} is not followed by {LINE}")
+    end = _end_of_block(lines, start, lambda line: _has_text(line) and line != SEPARATOR)
+    if end == len(lines) or lines[end] != SEPARATOR:
+        raise ScenarioError(f"line {start + 1}: {lines[start]!r} is not followed by {SEPARATOR}")
     return end
 
 
@@ -109,9 +109,9 @@ def replay(text: str) -> str:
         if step.prose:
             result += step.prose
             continue
-        output = _perform_step(cluster, step) or [NOTHING]
+        output = _perform_step(cluster, step) or [NO_OUTPUT]
         result += [command for _, command in step.commands]
-        result.append(LINE)
+        result.append(SEPARATOR)
         result += [line.rstrip() for line in output]
     return "\n".join(result) + "\n"
 

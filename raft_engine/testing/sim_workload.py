@@ -66,10 +66,11 @@ class WorkloadUsers:
         self._reading = simulation.chaos.stream("reads")
         self._data: list[bytes] = []
         self._acknowledged_index = 0
-        self._leader = NodeId(1)
+        self._presumed_leader = NodeId(1)
 
     def write(self, node: SimNode | None = None) -> None:
-        node = node or self._simulation.choose_node(self._leader, self._writing)
+        """Send a write, and check that it is placed after every write that was acknowledged before it was sent."""
+        node = node or self._simulation.choose_node(self._presumed_leader, self._writing)
         number = len(self._data)
         acknowledged_before = self._acknowledged_index
         self._data.append(self._workload.command(number, self._writing))
@@ -78,7 +79,7 @@ class WorkloadUsers:
 
         def answered(outcome: WriteOutcome | Refusal) -> None:
             if isinstance(outcome, Refusal):
-                self._leader = outcome.leader or self._leader
+                self._presumed_leader = outcome.leader or self._presumed_leader
                 return
             self.acknowledged[number] = outcome.log_id
             self._acknowledged_index = max(self._acknowledged_index, outcome.log_id.index)
@@ -91,7 +92,8 @@ class WorkloadUsers:
         node.feed(ClientWritesRequested([ClientWrite(node.tickets.open_write(answered), self._data[number])]))
 
     def read(self, node: SimNode | None = None) -> None:
-        node = node or self._simulation.choose_node(self._leader, self._reading)
+        """Send a read, and check that it sees every write that was acknowledged before it was sent."""
+        node = node or self._simulation.choose_node(self._presumed_leader, self._reading)
         is_lease = self._reading.random() < 0.5
         acknowledged_before = self._acknowledged_index
         asked_at = self._simulation.now
@@ -108,6 +110,7 @@ class WorkloadUsers:
         node.feed(ReadsRequested([node.tickets.open(answered)], is_lease, READ_WAIT_MS))
 
     def check(self) -> None:
+        """Check that every acknowledged write is in the committed log, at the acknowledged position."""
         committed = self._simulation.committed
         for number, log_id in self.acknowledged.items():
             entry = committed[log_id.index - 1]

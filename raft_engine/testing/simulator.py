@@ -48,6 +48,8 @@ CATCH_UP_S_MAX: Final = 60
 """The virtual seconds in which all members must then catch up. This is generous, because some settings
 allow only one entry in each request and one request at a time.
 """
+_WRITES_AFTER_HEALING: Final = 200
+_MS_BETWEEN_WRITES: Final = 20
 
 
 class Simulation(SimCluster):
@@ -89,7 +91,7 @@ class Simulation(SimCluster):
         self.addresses = {node_id: NodeAddress(f"n{node_id}:1", f"http://n{node_id}") for node_id in ids}
         self.nodes = {node_id: SimNode(self, node_id) for node_id in ids}
         for node in self.nodes.values():
-            node.slowness = node.dice.random() ** 2
+            node.slowness = node.dice.random() ** 2  # most nodes are fast, and a few are slow
             node.create_directory()
         founder_ids = ids[:nodes]  # the others are the spares
         founders = [self.nodes[node_id].me for node_id in founder_ids]
@@ -127,7 +129,8 @@ class Simulation(SimCluster):
             self.nemesis.begin()
             self.repeat("times of writes", self.faults.writes_per_s, self.clients.write)
             self.repeat("times of reads", self.faults.reads_per_s, self.clients.read)
-            self.at(0.0, lambda: self.operators.look(self.copies.look))
+            repair_excluded_nodes = self.copies.look
+            self.at(0.0, lambda: self.operators.look(repair_excluded_nodes))  # the operators' first regular round
             self.at(0.0, self._dial)
             self._advance(end)
             if heal:
@@ -145,11 +148,11 @@ class Simulation(SimCluster):
         self._end_faults()
         self._wait_for_repairs()
         acknowledged_before = len(self.acknowledged)
-        for _ in range(200):
+        for _ in range(_WRITES_AFTER_HEALING):
             self.clients.write()
-            self._advance(self.now + 20)
+            self._advance(self.now + _MS_BETWEEN_WRITES)
         self._wait_for_catch_up()
-        self.returns.look()
+        self.returns.look()  # counts the nodes that have come back
         assert len(self.acknowledged) > acknowledged_before, "progress: no write succeeded after all faults were healed"
         self._check_healed()
 
@@ -197,9 +200,8 @@ class Simulation(SimCluster):
         membership = leader.state.membership
         assert not membership.is_joint, "progress: a joint configuration was never completed"
         members = self._members()
-        states = {node.me.node_id: node.state.server_state() if node.engine else node.broken for node in members}
         applied = {node.machine.last_applied.index for node in members}
-        assert len(applied) == 1, f"progress: nodes did not converge: {applied}, {states}"
+        assert len(applied) == 1, f"progress: nodes did not converge: {applied}, {_describe_states(members)}"
         contents = {node.machine.content() for node in members}
         assert len(contents) == 1, "state machine safety: members hold different states"
         missing = [peer for peer in sorted(membership.members()) if self.nodes[peer.node_id].me != peer]
@@ -220,7 +222,16 @@ class Simulation(SimCluster):
             self._watch(node, event, commands, self.now)
 
     def boot(self, node: SimNode) -> None:
-        """Start a process on the node's disk."""
-        if node.is_put_back and self.faults.exchanges_starts:
+        """Start a process on the node's disk.
+
+        A leader whose memory was put back to an older state may die before it notices that. Its next process
+        cannot notice, so the node is fenced first, as an operator would have to do.
+        """
+        if node.has_rolled_back_memory and self.faults.exchanges_starts:
             self.copies.fence_put_back(node)
         super().boot(node)
+
+
+def _describe_states(nodes: list[SimNode]) -> str:
+    """Return the role of each running node, and for each other node why it does not start."""
+    return str({node.me.node_id: node.state.server_state() if node.engine else node.broken for node in nodes})

@@ -139,4 +139,5 @@ def _what_failed(error: AssertionError) -> str:
     line = linecache.getline(frame.f_code.co_filename, line_number).strip()
     names = [name for name in dict.fromkeys(re.findall(r"\w+", line)) if name in frame.f_locals]
     values = ", ".join(f"{name} = {reprlib.repr(frame.f_locals[name])}" for name in names)
-    return f"{line} ({Path(frame.f_code.co_filename).name}:{line_number}{'; ' if values else ''}{values})"
+    place = f"{Path(frame.f_code.co_filename).name}:{line_number}"
+    return f"{line} ({place}; {values})" if values else f"{line} ({place})"

@@ -55,10 +55,11 @@ FRAME_BYTES_MAX = DATA_BYTES_MAX + 1024 * 1024
 """The largest possible entry, and space for the rest of the message."""
 LENGTH: Final = struct.Struct("<I")
 _HEADER: Final = struct.Struct("<II48sBBHI")
-_FRONT: Final = struct.Struct("<II")
-_TAIL: Final = struct.Struct("<BBHI")
+_LENGTH_AND_CRC: Final = struct.Struct("<II")
+_HEADER_END: Final = struct.Struct("<BBHI")
+"""The last fields of the header: version, kind, reserved, and the length of the body."""
 _PEER: Final = struct.Struct("<Q16s")
-_COVERED_FROM: Final = _FRONT.size
+_COVERED_FROM: Final = _LENGTH_AND_CRC.size
 HEADER_BYTES: Final = _HEADER.size
 _INCARNATION_BYTES: Final = 16
 
@@ -107,7 +108,7 @@ class FrameWriter:
     """Encodes messages from `sender` to `receiver` as frames."""
 
     def __init__(self, sender: PeerId, receiver: PeerId) -> None:
-        self._prefix = pack_peer(sender) + pack_peer(receiver)
+        self._address_pair = pack_peer(sender) + pack_peer(receiver)
 
     def encode(self, message: Message) -> bytes:
         """Return the frame.
@@ -117,7 +118,7 @@ class FrameWriter:
         """
         if type(message) is AppendRequest and message.entries:
             return self.encode_append(message, message.entries)
-        return self._head(_KIND_OF[type(message)], _encoder.encode(message), 0)
+        return self._header_and_body(_KIND_OF[type(message)], _encoder.encode(message), 0)
 
     def encode_append(self, request: AppendRequest, entries: Sequence[Entry]) -> bytes:
         """Return the frame: header, body, then the records unchanged.
@@ -132,32 +133,32 @@ class FrameWriter:
             request = msgspec.structs.replace(request, entries=())
         body = _encoder.encode(request)
         records_bytes_max = FRAME_BYTES_MAX - HEADER_BYTES - len(body)
-        parts = [b""]  # the place of the head, which needs the size of the records
+        parts = [b""]  # the place of the header and body; the header needs the size of the records
         records_bytes = 0
         for entry in entries:
             record = entry.record
-            if records_bytes and records_bytes + len(record) > records_bytes_max:
+            if records_bytes and records_bytes + len(record) > records_bytes_max:  # the first entry is always taken
                 break
             parts.append(record)
             records_bytes += len(record)
-        parts[0] = self._head(_APPEND, body, records_bytes)
+        parts[0] = self._header_and_body(_APPEND, body, records_bytes)
         return b"".join(parts)
 
-    def _head(self, kind: int, body: bytes, records_bytes: int) -> bytes:
+    def _header_and_body(self, kind: int, body: bytes, records_bytes: int) -> bytes:
         frame_bytes = HEADER_BYTES + len(body) + records_bytes
         if frame_bytes > FRAME_BYTES_MAX:
             raise TransportError(
                 f"a {_KINDS[kind].__name__} of {frame_bytes} bytes exceeds the largest frame of {FRAME_BYTES_MAX} bytes"
             )
-        covered = self._prefix + _TAIL.pack(WIRE_VERSION, kind, 0, len(body)) + body
-        return _FRONT.pack(frame_bytes, crc32(covered)) + covered
+        covered = self._address_pair + _HEADER_END.pack(WIRE_VERSION, kind, 0, len(body)) + body
+        return _LENGTH_AND_CRC.pack(frame_bytes, crc32(covered)) + covered
 
 
 class FrameReader:
     """Decodes frames from `sender` to `receiver`."""
 
     def __init__(self, sender: PeerId, receiver: PeerId) -> None:
-        self._prefix = pack_peer(sender) + pack_peer(receiver)
+        self._address_pair = pack_peer(sender) + pack_peer(receiver)
 
     def decode(self, frame: bytes) -> Message:
         """Return the message of one whole frame.
@@ -169,7 +170,7 @@ class FrameReader:
         if len(frame) < HEADER_BYTES:
             raise TransportError(f"frame of {len(frame)} bytes is shorter than a header ({HEADER_BYTES} bytes)")
         header: tuple[int, int, bytes, int, int, int, int] = _HEADER.unpack_from(frame)
-        length, crc, prefix, version, kind, _reserved, body_bytes = header
+        length, crc, address_pair, version, kind, _reserved, body_bytes = header
         body_end = HEADER_BYTES + body_bytes
         if length != len(frame) or body_end > length:
             raise TransportError(f"frame of {len(frame)} bytes claims {length} bytes with a body of {body_bytes} bytes")
@@ -177,8 +178,10 @@ class FrameReader:
             raise TransportError("frame checksum does not match: it was damaged in transit")
         if version != WIRE_VERSION:
             raise TransportError(f"wire version {version} is not known to this program (it speaks {WIRE_VERSION})")
-        if prefix != self._prefix:
-            raise Misaddressed(f"frame is misaddressed: it has {_describe(prefix)}, expected {_describe(self._prefix)}")
+        if address_pair != self._address_pair:
+            raise Misaddressed(
+                f"frame is misaddressed: it has {_describe(address_pair)}, expected {_describe(self._address_pair)}"
+            )
         if kind >= len(_KINDS):
             raise TransportError(f"unknown message kind {kind}")
         return _decode_body(kind, frame[HEADER_BYTES:body_end], frame[body_end:])
@@ -192,7 +195,7 @@ def without_entries(beginning: bytearray) -> bytes | None:
     """
     if len(beginning) < HEADER_BYTES:
         return None
-    _version, kind, _reserved, body_bytes = _TAIL.unpack_from(beginning, HEADER_BYTES - _TAIL.size)
+    _version, kind, _reserved, body_bytes = _HEADER_END.unpack_from(beginning, HEADER_BYTES - _HEADER_END.size)
     body_end = HEADER_BYTES + body_bytes
     if kind != _APPEND or len(beginning) < body_end:
         return None
@@ -215,7 +218,7 @@ def _decode_body(kind: int, body: bytes, records: bytes) -> Message:
     return message
 
 
-def _describe(prefix: bytes) -> str:
-    sender_id, sender_incarnation = _PEER.unpack_from(prefix)
-    receiver_id, receiver_incarnation = _PEER.unpack_from(prefix, _PEER.size)
+def _describe(address_pair: bytes) -> str:
+    sender_id, sender_incarnation = _PEER.unpack_from(address_pair)
+    receiver_id, receiver_incarnation = _PEER.unpack_from(address_pair, _PEER.size)
     return f"n{sender_id}.{sender_incarnation.hex()[:6]} -> n{receiver_id}.{receiver_incarnation.hex()[:6]}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import socket
 import ssl
 from collections.abc import Callable
@@ -89,29 +88,38 @@ async def _resolve(host: str) -> list[str]:
 async def _connect_with_tls(
     make: Callable[[], Connection], address: str, tls: NodeTls, loaded: LoadedTls, node_id: NodeId | None
 ) -> Connection:
+    """Connect, and wait for the handshake. `tls.cannot_connect` records the reason for a failure."""
     loop = asyncio.get_running_loop()
     # An error is passed as the future's result. A future with an exception would form a reference
     # cycle through the traceback.
     opened: asyncio.Future[Connection | Exception] = loop.create_future()
 
-    record_failure = functools.partial(tls.cannot_connect, node_id)  # returns the explanation that it is given
-
     def admit(layer: TlsLayer) -> Connection:
+        """Check the other side's certificate. The layer passes a refusal on to `on_handshake_failed`."""
         certificate = layer.certificate
         if why := _why_refused(tls, certificate, address, node_id):
-            raise DistrustError(record_failure(why).detail)
+            tls.cannot_connect(node_id, why)
+            raise DistrustError(why.detail)
         if certificate is not None:
             tls.met(certificate, node_id)
         connection = make()
         settle(opened, connection)
         return connection
 
+    def on_handshake_failed(error: Exception) -> None:
+        settle(opened, error)
+
+    def describe_error_after_handshake(error: Exception) -> TransportError:
+        why = explain(error, address, own=loaded.own)
+        tls.cannot_connect(node_id, why)
+        return TransportError(why.detail)
+
     layer = TlsLayer(
         loaded.peers_out,
-        admit,
-        lambda error: settle(opened, error),
+        make=admit,
+        failed=on_handshake_failed,
         host=None if node_id is None else node_name(node_id, loaded.settings.domain),
-        describe=lambda error: TransportError(record_failure(explain(error, address, own=loaded.own)).detail),
+        describe=describe_error_after_handshake,
     )
     await _open(lambda: layer, address)
     try:
@@ -121,7 +129,7 @@ async def _connect_with_tls(
         raise
     if isinstance(outcome, Connection):
         return outcome
-    raise await _explained(outcome, address, loaded, record_failure, has_answered=layer.has_received)
+    raise await _explain_and_record(outcome, address, tls, loaded, node_id, has_answered=layer.has_received)
 
 
 def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, node_id: NodeId | None) -> Explanation | None:
@@ -141,24 +149,27 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
     return Explanation(reason, f"{address} is refused: {why}", hint)
 
 
-async def _explained(
+async def _explain_and_record(
     error: Exception,
     address: str,
+    tls: NodeTls,
     loaded: LoadedTls,
-    record_failure: Callable[[Explanation], Explanation],
+    node_id: NodeId | None,
     *,
     has_answered: bool,
 ) -> TransportError:
-    """Return the error of a failed TLS handshake in words for an operator."""
+    """Return the error of a failed TLS handshake in words for an operator, and record its reason if one is known."""
     if isinstance(error, TransportError):
         return error
     if isinstance(error, ssl.SSLCertVerificationError):
         theirs = await _presented(address)
-        why = record_failure(explain(error, address, own=loaded.own, theirs=theirs))
+        why = explain(error, address, own=loaded.own, theirs=theirs)
+        tls.cannot_connect(node_id, why)
         return DistrustError(_text(why))
     if not has_answered:
         return NoTlsError(f"{address} closed the connection at the first byte of TLS; it may not have TLS enabled")
-    why = record_failure(explain(error, address, own=loaded.own))
+    why = explain(error, address, own=loaded.own)
+    tls.cannot_connect(node_id, why)
     if why.reason == "plaintext":
         return NoTlsError(_text(why))
     return TransportError(_text(why))

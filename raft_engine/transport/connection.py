@@ -27,10 +27,12 @@ from raft_engine.transport.tls import end_sending
 
 SLOW_FRAME_S = 0.05
 """How often an incomplete append request acts as a heartbeat. This is the default heartbeat interval."""
+
 # A dead host is detected after 5 s if data is unacknowledged, and after 1 s and 3 probes if idle.
 _USER_TIMEOUT_MS: Final = 5000
 _KEEPALIVE_S: Final = 1
 _KEEPALIVE_PROBES: Final = 3
+
 _LENGTH_BYTES: Final = LENGTH.size
 _TLS_HANDSHAKE: Final = b"\x16\x03"
 """How TLS begins (RFC 8446, section 5.1); no frame has such a length."""
@@ -130,7 +132,7 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     def retire(self, within_s: float) -> None:
-        """Send the queued frames, and nothing after them.
+        """Give way to a newer connection of the peer: send the queued frames, and nothing after them.
 
         The connection closes when the other side has read the frames, or after `within_s`. Until
         then it still receives frames.
@@ -163,39 +165,45 @@ class Connection(asyncio.Protocol):
         peer_address = transport.get_extra_info("peername")
         self.host = str(peer_address[0]) if peer_address else "unknown"
         self.is_open = True
-        _tune(transport.get_extra_info("socket"))
+        _set_up_socket(transport.get_extra_info("socket"))
         self.on_open()
 
     def data_received(self, data: bytes) -> None:
         """Pass on every frame that is complete, and keep the beginning of the next frame in `_rest`."""
-        buffer: bytes | bytearray = data
-        if self._rest:
-            self._rest += data
-            buffer = self._rest
-            is_one_frame = False
-        else:
+        try:
+            if self._rest:
+                self._continue_frame(data)
+                return
             # A frame begins with its own length, which includes the length field.
             size = len(data)
             is_one_frame = _LENGTH_BYTES <= size <= self.frame_bytes_max and LENGTH.unpack_from(data)[0] == size
-        try:
             if is_one_frame and self.is_open:  # the usual case, which needs no copy
                 self.on_frame(data)
                 return
-            taken_bytes = self._take_frames(buffer)
-            if self.carries_appends and self._rest and not taken_bytes:
-                self._pass_heartbeat()
+            taken_bytes = self._take_frames(data)
+            if taken_bytes < size:
+                self._begin_frame(data[taken_bytes:])
         except TransportError as error:
             self.is_broken = True
             self.abort(str(error))
-            return
-        if taken_bytes >= len(buffer):  # no frame is incomplete
-            if self._rest:
-                self._rest = bytearray()
-            return
-        if self._rest and not taken_bytes:  # the same frame is still incomplete, and `_rest` already holds it
-            return
-        self._rest = bytearray(buffer[taken_bytes:])
+
+    def _begin_frame(self, beginning: bytes | bytearray) -> None:
+        """Keep the beginning of an incomplete frame, and set the time at which it may first act as a heartbeat."""
+        self._rest = bytearray(beginning)
         self._heartbeat_at = self._loop.time() + SLOW_FRAME_S
+
+    def _continue_frame(self, data: bytes) -> None:
+        """Add `data` to the incomplete frame in `_rest`, and pass on every frame that this completes."""
+        self._rest += data
+        buffer = self._rest
+        taken_bytes = self._take_frames(buffer)
+        if taken_bytes == 0:  # the same frame is still incomplete
+            if self.carries_appends:
+                self._pass_heartbeat()
+        elif taken_bytes < len(buffer):
+            self._begin_frame(buffer[taken_bytes:])
+        else:
+            self._rest = bytearray()
 
     def _pass_heartbeat(self) -> None:
         """Let the incomplete frame, which has just grown, act as a heartbeat if one is due."""
@@ -241,8 +249,8 @@ def _ignore(*_reported: object) -> None:
     """Do nothing."""
 
 
-def _tune(sock: socket.socket | None) -> None:
-    """Disable delayed sending and detect dead hosts."""
+def _set_up_socket(sock: socket.socket | None) -> None:
+    """Disable delayed sending, detect dead hosts, and have forked child processes close the socket."""
     if sock is None or sock.family not in {socket.AF_INET, socket.AF_INET6}:
         return
     close_in_children(sock.fileno())

@@ -203,12 +203,6 @@ class NodeTls:
             return True  # there are no CAs to check against, or there is no certificate to check
         return context in self._trusted_contexts
 
-    def why_distrusted(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
-        """Return why an open connection must end under the present settings, or ""."""
-        if certificate is not None and self.loaded is not None and certificate.fingerprint not in self._verified:
-            return "the CA of its certificate is not accepted any more"
-        return self.why_no_peer(certificate, node_id)
-
     def of_peers(self) -> PortTls | None:
         """Return the TLS settings of the port for other nodes."""
         return None if self.loaded is None else PortTls(self.loaded.peers_in, self._allows_plaintext)
@@ -248,6 +242,12 @@ class NodeTls:
             why = explain(error, other, own=own)
         self.refused[port, why.reason] += 1
         return why
+
+    def why_distrusted(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
+        """Return why an open connection must end under the present settings, or ""."""
+        if certificate is not None and self.loaded is not None and certificate.fingerprint not in self._verified:
+            return "the CA of its certificate is not accepted any more"
+        return self.why_no_peer(certificate, node_id)
 
     def why_no_peer(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
         """Return why a certificate does not belong to the node `node_id`, or "" if it does.

@@ -3,6 +3,8 @@
 A lost connection is reported at once, so that a dead leader is noticed before any timeout. The
 delay before the next attempt doubles after each failure. If another node, cluster or incarnation
 answers at the address, the longest delay applies.
+
+A *boot* is one start of a node on a data directory (`rollback_detection.py`).
 """
 
 from __future__ import annotations
@@ -60,12 +62,32 @@ class _Dialed(NamedTuple):
     closed: asyncio.Future[None]
 
 
+@dataclass
+class _Attempt:
+    """What the handshakes have shown during one pass of `Link.run`.
+
+    Attributes:
+        was_established: The peer accepted a connection.
+        needs_longest_delay: The wrong process answered, or the peer refused this node, so a quick
+            retry would not help.
+        is_reported: Another incarnation answered. That is reported in place of a lost connection.
+    """
+
+    was_established: bool = False
+    needs_longest_delay: bool = False
+    is_reported: bool = False
+
+
 @dataclass(eq=False, repr=False)
 class Link:
     """The outgoing connection to `peer`. `run` is its only task and ends when cancelled.
 
     After a change of the TLS settings, `renew` opens a *successor*, which replaces the connection
-    without an interruption. `deliver` gets each frame that arrives after the handshake.
+    without an interruption.
+
+    Attributes:
+        deliver: Gets each frame that arrives after the handshake.
+        succession: Learns from each handshake whether one cluster has replaced another.
     """
 
     peer: PeerId
@@ -87,17 +109,14 @@ class Link:
         """The connections that are not closed yet. Besides the current connection, there may be its
         successor or its predecessor.
         """
-        self._made_with: LoadedTls | None = None
-        """The TLS settings of the current connection."""
-        self._over: asyncio.Future[str]
+        self._up_to_date_for: LoadedTls | None = None
+        """The TLS settings under which the current connection needs no renewal. None if it has been
+        checked against none.
+        """
+        self._connection_lost: asyncio.Future[str]
         """Receives the reason when the current connection is closed."""
-        self._has_ended = False
-        # The next three attributes describe the current attempt of `run`.
-        self._established = False
-        self._is_other_peer = False
-        """Whether the wrong process answered, or the peer refused this node. A quick retry would not help."""
-        self._is_replaced = False
-        """Whether another incarnation answered. That is reported in place of a lost connection."""
+        self._is_link_ended = False
+        self._attempt = _Attempt()
         self._stale_count = 0
         """How many handshakes in a row came from an outdated boot of the peer."""
 
@@ -105,23 +124,23 @@ class Link:
         """Connect and reconnect until cancelled."""
         delay_ms = self.backoff.min_ms
         while True:
-            self._established = self._is_other_peer = self._is_replaced = False
+            self._attempt = _Attempt()
             reason = await self._connect()
-            if not self._is_replaced:
+            if not self._attempt.is_reported:
                 self.events.peer_lost(self.peer, reason)
-            if self._established:
+            if self._attempt.was_established:
                 delay_ms = self.backoff.min_ms
-            elif self._is_other_peer:
+            elif self._attempt.needs_longest_delay:
                 delay_ms = self.backoff.max_ms
             await asyncio.sleep(delay_ms * random.SystemRandom().uniform(0.5, 1.0) / 1000)
             delay_ms = min(delay_ms * 2, self.backoff.max_ms)
 
     async def _connect(self) -> str:
         """Connect once; return the reason when the connection, or its last successor, has ended."""
-        self._over = asyncio.get_running_loop().create_future()
+        self._connection_lost = asyncio.get_running_loop().create_future()
         try:
             await self._dial()
-            return await asyncio.shield(self._over)
+            return await asyncio.shield(self._connection_lost)
         except TransportError as error:
             return str(error)
         finally:
@@ -148,7 +167,7 @@ class Link:
                 queue_bytes_max=self.queue_bytes_max,
             )
             self._dialed[connection] = dialed
-            if self._has_ended:  # the link ended while `renew` was connecting
+            if self._is_link_ended:  # the link ended while `renew` was connecting
                 connection.abort("no longer needed")
             return connection
 
@@ -156,7 +175,7 @@ class Link:
         try:
             connection = await self._open(make, in_plaintext_too=in_plaintext_too)
         except (TransportError, asyncio.CancelledError):
-            for failed in [connection for connection, made in self._dialed.items() if made is dialed]:
+            for failed in [made for made, its_dial in self._dialed.items() if its_dial is dialed]:
                 del self._dialed[failed]  # the event loop makes protocols that are never connected
             raise
         late = f"{self.address} did not complete the handshake within {HELLO_TIMEOUT_S:g} s"
@@ -193,7 +212,7 @@ class Link:
         settle(dialed.settled, reason)
         if self.connection in {None, connection}:  # otherwise another connection still carries the link
             self.connection = None
-            settle(self._over, reason)
+            settle(self._connection_lost, reason)
 
     # -- other TLS settings ------------------------------------------------------------------------
 
@@ -203,16 +222,19 @@ class Link:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the connection was made with TLS settings other than the present settings."""
+        """Whether the connection has to be renewed for the present TLS settings."""
         loaded = self.identity.tls.loaded
-        if self.connection is None or (loaded is None and not self.uses_tls):
+        if self.connection is None:
             return False
-        return self._made_with is not loaded
+        is_plaintext_without_tls_settings = loaded is None and not self.uses_tls
+        if is_plaintext_without_tls_settings:
+            return False
+        return self._up_to_date_for is not loaded
 
-    def speaks_tls(self) -> None:
+    def note_peer_speaks_tls(self) -> None:
         """Note that the peer speaks TLS. If the connection is in plaintext, it is outdated now."""
         if not self.uses_tls:
-            self._made_with = None
+            self._up_to_date_for = None
 
     async def renew(self) -> str:
         """Replace the connection with a connection that uses the current TLS settings. Return why
@@ -224,13 +246,13 @@ class Link:
         """
         loaded = self.identity.tls.loaded
         try:
-            # A link in plaintext gains nothing from another connection in plaintext.
+            # Only a link that uses TLS may change to plaintext. One in plaintext would gain nothing by that.
             dialed = await self._dial(in_plaintext_too=self.uses_tls)
             return await dialed.settled
         except NoTlsError as error:
             if loaded is None or loaded.settings.mode != "allow":
                 return str(error)
-            self._made_with = loaded  # the settings allow the plaintext connection, so it is up to date
+            self._up_to_date_for = loaded  # the settings allow the plaintext connection, so it is up to date
             return ""
         except DistrustError as error:
             if self.connection is not None:
@@ -248,7 +270,7 @@ class Link:
 
     def end(self) -> None:
         """Stop sending and reporting; the owner cancels the task."""
-        self._has_ended = True
+        self._is_link_ended = True
         self.identity.tls.failures.pop(self.peer.node_id, None)
         self.connection = None
         for connection in list(self._dialed):
@@ -270,7 +292,8 @@ class Link:
         self._establish(connection, reply)
 
     def _note_refusal(self, reply: Refused) -> None:
-        self._is_other_peer = not reply.is_unverified
+        # "Unverified" means that the peer's check of this node's address timed out, so a quick retry may succeed.
+        self._attempt.needs_longest_delay = not reply.is_unverified
         if reply.is_stale:
             self.identity.boots.refused(self.peer, reply.reason)
         if reply.is_displaced:
@@ -283,10 +306,11 @@ class Link:
         if not foreign and reply.node_id != self.peer.node_id:
             foreign = f"it is node {reply.node_id}, not node {self.peer.node_id}; check the addresses in the membership"
         if foreign:
-            self._is_other_peer = True
+            self._attempt.needs_longest_delay = True
             raise TransportError(f"wrong peer at {self.address}: {foreign}")
         if reply.incarnation != self.peer.incarnation:
-            self._is_other_peer = self._is_replaced = True
+            self._attempt.needs_longest_delay = True
+            self._attempt.is_reported = True
             self.events.peer_replaced(self.peer, reply.incarnation)
             raise TransportError(f"another incarnation of node {self.peer.node_id} answers at {self.address}")
         stale = self.identity.boots.learn_unless_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
@@ -300,12 +324,12 @@ class Link:
         self.succession.accepted(reply)
         self.identity.tls.failures.pop(self.peer.node_id, None)
         self.boot = reply.boots[0] if reply.boots else None
-        self._established = True
+        self._attempt.was_established = True
         connection.frames_from_now_on(self.deliver, FRAME_BYTES_MAX)
         dialed = self._dialed[connection]
         older = self.connection
         self.connection = connection
-        self._made_with = dialed.tls
+        self._up_to_date_for = dialed.tls
         dialed.settled.set_result("")
         if older is None:
             self.events.peer_connected(self.peer)
@@ -316,12 +340,12 @@ class Link:
         """Refuse a process whose boot does not descend from the peer's last known boot.
 
         The refusal is reported only if it repeats. The first time, the answer may be a late answer
-        from an old process whose successor is already known here.
+        from an old process, while a newer process is already known here.
 
         Raises:
             TransportError: The process is refused.
         """
-        self._is_other_peer = True
+        self._attempt.needs_longest_delay = True
         self._stale_count += 1
         if self._stale_count >= STALE_COUNT:
             self.events.peer_rolled_back(self.peer, stale)

@@ -2,8 +2,8 @@
 
     frame    u32 length of the whole frame, u32 CRC-32 of the rest, the message as a msgpack array
 
-A connection that begins with a `ForwardHello` has `ForwardedWrite` in one direction and
-`ForwardedReply` in the other, in any order.
+A connection that begins with a `ForwardHello` carries `ForwardedWrite` messages in one direction and
+`ForwardedReply` messages in the other. The replies may come in another order than the writes.
 
 A node that does not take forwarded writes refuses the handshake. A stopped engine closes the connection,
 and so does version 0.1. Either way, no write has been sent.
@@ -165,7 +165,10 @@ class ForwardingConnection:
 
     @property
     def is_reusable(self) -> bool:
-        """Whether a new connection to the same address would do no better than this one."""
+        """Whether a new connection to the same address would do no better than this one.
+
+        That also holds for `REFUSAL_S` after a refused handshake, since a new one would be refused too.
+        """
         if self._made_with is not self._tls.loaded:
             return False
         return self.is_open or not self._established.done() or self._loop.time() < self._refused_until

@@ -8,6 +8,9 @@
     BootstrapHello (a request)    ──►
                                   ◄──   Answer, or Refused; then the connection ends
 
+    ForwardHello                  ──►
+                                  ◄──   a reply; unless it is Refused, forwarded writes follow
+
     StatusHello                   ──►
                                   ◄──   StatusReply, or Refused; then the connection ends
 
@@ -17,14 +20,8 @@ JSON after a length and a magic word, so that any version can read them. They ar
 else is read before them.
 etcd `rafthttp` compares cluster id, server version and receiver id on each new stream.
 
-A `StatusReply` has the status as in `GET /v1/status`. A node of version 0.1.0 closes the connection
-instead of answering. The field `digest_at` of a `StatusHello` asks for something else in place of the
-status. Versions before 0.4 ignore the field.
-
-- An index asks for the digest at that entry. The reply is a `DigestAnswer` (`types/comparison.py`) as an
-  object, or null if the engine is stopped.
-- 0 asks the leader to append an entry at which every node computes its digest.
-- -1 asks for `Needs` (`types/deploys.py`).
+A `StatusReply` has the status as in `GET /v1/status`, unless the `StatusHello` asks for something else.
+A node of version 0.1.0 closes the connection instead of answering.
 
 With `[tls]`, all of this is inside TLS 1.3, without session tickets. The first bytes show whether a
 dialer uses TLS. A TLS handshake begins with `16 03` and a third byte that is not 0. Read as a length,
@@ -104,7 +101,12 @@ class ForwardHello(msgspec.Struct, frozen=True, tag="forward"):
 class StatusHello(msgspec.Struct, frozen=True, tag="status", omit_defaults=True):
     """A member wants to know the status of the acceptor: transport/member_status.py.
 
-    With `digest_at` it asks for the digest at that index instead: server/scrub.py.
+    The field `digest_at` asks for something else in place of the status. Versions before 0.4 ignore it.
+
+    - An index asks for the digest at that entry (server/scrub.py). The reply is a `DigestAnswer`
+      (`types/comparison.py`) as an object, or null if the engine is stopped.
+    - 0 asks the leader to append an entry at which every node computes its digest.
+    - -1 asks for the acceptor's `Needs` (`types/deploys.py`).
     """
 
     version: int
@@ -148,11 +150,13 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
 
     Attributes:
         reason: The explanation for people.
-        is_stale: The acceptor knows a later boot of the dialer.
-        is_displaced: Another process answers at the dialer's address.
+        is_stale: The acceptor knows a later boot of the dialer, so the dialer runs on an older copy of
+            its directory. This fences the dialer.
+        is_displaced: Another process answers at the dialer's address. The dialer records who reported this.
         is_unverified: No process answered at that address in time. A retry may succeed.
         superseded_by: The id of the cluster that replaced the dialer's cluster.
-        is_rival: A cluster replaced the dialer's cluster, but the dialer never stopped.
+        is_rival: A cluster replaced the dialer's cluster, but the dialer's process has kept running since
+            before that, so both clusters run. The dialer records the acceptor as a rival.
     """
 
     reason: str
@@ -225,7 +229,9 @@ class KindCheck(Protocol):
 
     announced: str
 
-    def why_refused(self, announced: str) -> str: ...
+    def why_refused(self, announced: str) -> str:
+        """Return why another node is refused for the kind that it has announced, or "" if it is accepted."""
+        ...
 
 
 @dataclass(eq=False, repr=False)

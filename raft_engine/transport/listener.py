@@ -70,6 +70,10 @@ class Listener:
         knows_members: Whether this node's log names other members. After a wipe, the log names no
             members. An unknown boot is then accepted, because it may be the leader at a new
             address. The vote requests of that boot are ignored until the boot is verified.
+        succession: What this node knows about clusters that have replaced one another.
+        forwarded: Submits the writes that other nodes forward, or is None if they are refused.
+        status: Answers status requests, or is None if they are refused.
+        status_only: Whether the engine is stopped, so that only status requests are served.
     """
 
     identity: Identity
@@ -307,8 +311,8 @@ class Listener:
     def _refuse_stale(self, connection: Connection, peer: PeerId, why: str) -> None:
         """Refuse a peer that runs on an older copy of its data directory.
 
-        A refusal with `is_stale` fences the peer. A muted node must not fence anyone: it is itself
-        excluded from the cluster, and what it knows of the peer may come from an older copy.
+        A refusal with `is_stale` *fences* the peer, that is, excludes it from the cluster. A node that is
+        itself excluded (*muted*) must not fence anyone: what it knows of the peer may come from an older copy.
         """
         self.warnings.warn("a peer on an older copy of its data directory is refused", f"{peer}: {why}", peer)
         reason = f"{self.identity.me} refuses {peer}: {why}"

@@ -57,7 +57,9 @@ class LocalNetwork:
             sender: Restore only links from this node.
             receiver: Restore only links to this node.
         """
-        self._cuts -= {(a, b) for a, b in self._cuts if sender in {None, a} and receiver in {None, b}}
+        self._cuts -= {
+            (source, target) for source, target in self._cuts if sender in {None, source} and receiver in {None, target}
+        }
         self.redial()
 
     def is_cut(self, sender: NodeId, receiver: NodeId) -> bool:

@@ -37,7 +37,7 @@ class Renewal:
         """Handle a node that has connected with TLS. The link to that node can use TLS, too."""
         for link in self._links():
             if link.peer.node_id == node_id:
-                link.speaks_tls()
+                link.note_peer_speaks_tls()
                 if link.is_outdated:
                     self._wanted.set()
 

@@ -32,7 +32,7 @@ class LogOnce:
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._seen: dict[tuple[str, PeerId | None], None] = {}
-        """The oldest first."""
+        """The warnings that were logged, as an ordered set with the oldest first."""
         self._forgot_at = -math.inf
 
     def warn(self, kind: str, detail: str, peer: PeerId | None = None, *, error: Exception | None = None) -> None:

@@ -20,8 +20,8 @@ other names, so every node that knows a later boot refuses the copy.
   claim to be a later boot of node 2, and accepting that claim would lock out the real node.
 - A node on a copied directory does not participate until the other voters have confirmed it
   (`core/copy_confirmation`). Until then the original directory still has everything and may be put
-  back, so the copy's boot does not outdate the original. The voters durably drop this exception
-  before they confirm the copy.
+  back, so the copy's boot does not outdate the original. Before the voters confirm the copy,
+  they durably record that the original is outdated.
 
 A hello carries the last sixteen boots. When a peer connects for the first time after a start, the node
 first dials the peer's configured address. The node accepts the incoming connection only if the same
@@ -74,8 +74,9 @@ class Boots:
         self.displaced_by: dict[PeerId, str] = {}
         """Peers that found another process at this node's address, with their message."""
         self.is_muted: Callable[[], bool] = lambda: False
-        """Returns whether this node is excluded. An excluded node's knowledge may come from an
-        older copy, so its refusal must not fence a peer.
+        """Returns whether this node is excluded from the cluster (`core/participation`). Its knowledge may
+        then come from an older copy. It still refuses a peer that seems stale, but does not tell that peer
+        to fence its directory, which would keep the peer out even after a restart.
         """
         self.is_unconfirmed: Callable[[], bool] = lambda: False
         """Returns whether this boot runs on a copied directory and has not participated."""
@@ -86,7 +87,13 @@ class Boots:
         longer count.
         """
         self._known: dict[PeerId, Boot] = dict(known or {})
+        """The newest boot of each peer that was seen at the peer's address."""
         self._took_part: dict[PeerId, Boot] = dict(took_part or {})
+        """For each peer on an unconfirmed copy, the boot before the copy: the last one that took part.
+
+        A later boot of such a peer must descend from this boot, and need not descend from the one in
+        `_known`. So the original directory is still accepted. No other peer has an item here.
+        """
         self.addresses: dict[PeerId, str] = dict(addresses or {})
         """Where to verify a boot while the log names no members, as after a wipe."""
 
@@ -100,9 +107,7 @@ class Boots:
 
     @property
     def took_part(self) -> dict[PeerId, Boot]:
-        """For each peer whose known boot has not participated, the peer's last boot that did
-        participate.
-        """
+        """For each peer on an unconfirmed copy, the boot before the copy: the last one that took part."""
         return dict(self._took_part)
 
     def members_are_at(self, addresses: Mapping[PeerId, str]) -> None:
@@ -152,31 +157,34 @@ class Boots:
             return why
         newest = lineage[0]
         is_new = self._known.get(peer) != newest
-        original = self._boot_of_original(peer, newest) if is_unconfirmed else None
-        if is_new or self._took_part.get(peer) != original:
-            self._remember(peer, newest, took_part=original)
+        before_copy = self._boot_before_copy(peer, newest, is_unconfirmed=is_unconfirmed)
+        has_copy_status_changed = self._took_part.get(peer) != before_copy
+        if is_new or has_copy_status_changed:
+            self._remember(peer, newest, before_copy)
         if is_new:
             self.on_learned(peer, newest)
         return ""
 
-    def _boot_of_original(self, peer: PeerId, unconfirmed: Boot) -> Boot | None:
-        """Return the boot from which later boots of `peer` must descend, while `peer` runs on an unconfirmed copy.
+    def _boot_before_copy(self, peer: PeerId, newest: Boot, *, is_unconfirmed: bool) -> Boot | None:
+        """Return the last boot of `peer` that participated, if its boot `newest` is on an unconfirmed copy.
 
-        The original directory may still be put back, so this is the last boot that participated. If no
-        such boot is known, it is `NEVER_STARTED`, from which every boot descends. The result is None if
-        `unconfirmed` itself is known to have participated, because the original is then outdated.
+        The result is None if `newest` is on no such copy, so that later boots must descend from `newest`.
         """
-        last_participant = self._last_participant(peer)
-        if last_participant == unconfirmed:
+        if not is_unconfirmed:
             return None
-        return last_participant or NEVER_STARTED
+        last_participant = self._last_participant(peer)
+        if last_participant is None:
+            return NEVER_STARTED  # every boot descends from this one, so any original is accepted
+        if last_participant == newest:
+            return None  # this node already counts the copy as confirmed, whatever the peer reports
+        return last_participant
 
     def takes_part(self, peer: PeerId, boot: Boot) -> None:
         """Record that this boot of `peer` participates, or is about to. The original directory,
         from which the boot's directory was copied, is then outdated.
         """
         if self._known.get(peer) == boot and peer in self._took_part:
-            del self._took_part[peer]
+            del self._took_part[peer]  # later boots must descend from `boot` itself
             self._changed()
 
     def learn_if_at_its_address(
@@ -184,13 +192,15 @@ class Boots:
     ) -> bool:
         """Return whether the boot that connects as `peer` is also the one that answers at the
         member's address. If so, learn that boot, unless it is stale.
+
+        The result is True for a stale boot too; `why_stale` tells the two apart.
         """
         if answering != peer or answering_lineage[:1] != lineage[:1]:
             return False
         self.learn_unless_stale(peer, answering_lineage, is_unconfirmed=is_unconfirmed)
         return True
 
-    def _remember(self, peer: PeerId, newest: Boot, took_part: Boot | None) -> None:
+    def _remember(self, peer: PeerId, newest: Boot, before_copy: Boot | None) -> None:
         """Store a boot. The limits prevent invented ids or incarnations from filling memory and
         disk.
         """
@@ -199,8 +209,8 @@ class Boots:
         self._known.pop(peer, None)  # moves the peer to the end, so the oldest incarnations come first
         self._known[peer] = newest
         self._took_part.pop(peer, None)
-        if took_part is not None:
-            self._took_part[peer] = took_part
+        if before_copy is not None:
+            self._took_part[peer] = before_copy
         incarnations = [other for other in self._known if other.node_id == peer.node_id]
         for forgotten in incarnations[: max(0, len(incarnations) - INCARNATIONS_KEPT)]:
             del self._known[forgotten]

@@ -102,7 +102,7 @@ class TcpTransport:
             queue_bytes_max=queue_bytes_max,
             on_hello=on_hello,
             address_of=self._address_of,
-            knows_members=lambda: bool(self._links),
+            knows_members=self._knows_members,
             succession=self._succession,
             forwarded=forwarded,
             status=status,
@@ -129,7 +129,8 @@ class TcpTransport:
         """Send this node's identity to each of these members before listening, to learn whether its
         cluster was replaced.
 
-        Until `set_peers` names members, boots are verified at these addresses.
+        Until `set_peers` names members, this node dials these addresses to check that a connecting process
+        is the member that it claims to be (see `rollback_detection`).
         """
         addresses = {peer: self._moved.get(peer.node_id, address) for peer, address in addresses.items()}
         self._first_addresses = addresses
@@ -172,9 +173,13 @@ class TcpTransport:
             if peer not in self._links:
                 self._links[peer] = self._dial(peer, address)
 
+    def _knows_members(self) -> bool:
+        """Return whether `set_peers` has named other members. The log of a blank or wiped node names none."""
+        return bool(self._links)
+
     def _address_of(self, peer: PeerId) -> str | None:
         """Return the address at which a boot of `peer` can be verified, or None if none is known."""
-        if not self._links:
+        if not self._knows_members():
             return self._identity.boots.addresses.get(peer) or self._first_addresses.get(peer)
         if peer not in self._links:
             return None
@@ -206,8 +211,8 @@ class TcpTransport:
         return link, asyncio.get_running_loop().create_task(link.run(), name=f"raft-link-{peer}")
 
     def send(self, target: PeerId, message: Message) -> None:
-        """Send a request over the connection to `target`. Send an answer over the connection on
-        which its request arrived.
+        """Send a request over the connection to `target`. Send an answer over the newest
+        connection that `target` has opened.
         """
         found = self._listener.answer_connection(target) if type(message) in RESPONSES else self._outgoing(target)
         if found is None:

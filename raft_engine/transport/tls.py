@@ -10,6 +10,7 @@ protocol never hears of a failed handshake, and the other side gets no alert wit
 the socket, and the transport of the real protocol. It reports every failure, waits for the other
 side to read the alert, and lets its owner decide when each step of a handshake runs (tls_port.py).
 
+**Resumption.** This layer does not prevent it; the contexts and the callers deal with it.
 Python cannot switch off the resumption of TLS 1.2 sessions, and a resumed session skips the check of
 the CA. Nodes therefore use only TLS 1.3 without tickets between each other. At the management endpoint,
 the node checks the client's certificate again for each request: it compares the dates with the clock,
@@ -83,10 +84,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server, server_hostname=host)
         self._context = context
         self._make = make
-        self._failed: Callable[[Exception], None] | None = failed
+        self._on_failed: Callable[[Exception], None] | None = failed
         """The callback `failed`. It is None once the handshake has succeeded or failed."""
-        self._ready = ready or TlsLayer.step
-        self._closed = closed
+        self._on_ready = ready or TlsLayer.step
+        self._on_closed = closed
         self._describe = describe
         self._protocol: asyncio.Protocol | None = None
         self._socket: asyncio.Transport
@@ -95,13 +96,11 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Why decrypting failed after the handshake. The protocol gets it in `connection_lost`."""
         self.has_received = False
         """The other side has sent something."""
-        self._is_over = False
-        """Whether all further input is ignored."""
+        self._ignores_input = False
         self._has_queued_close_notify = False
-        self._stays_open: bool | None = None
-        """Whether the protocol still sends although the other side's data has ended. It is None until
-        that data ends.
-        """
+        self._has_reported_eof = False
+        self._stays_open = False
+        """Whether the protocol still sends although the other side's data has ended."""
 
     @property
     def certificate(self) -> Certificate | None:
@@ -118,7 +117,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def step(self) -> None:
         """Continue the handshake with what has arrived."""
-        has_handshake_ended = self._failed is None
+        has_handshake_ended = self._on_failed is None
         if has_handshake_ended or self._socket.is_closing():
             return
         try:
@@ -139,7 +138,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         except Exception as error:  # noqa: BLE001 (the caller learns of it, not the event loop)
             self._refuse(error)
             return
-        self._failed = None
+        self._on_failed = None
         self._release()
         self._protocol = protocol
         protocol.connection_made(self)
@@ -151,8 +150,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         collector hardly ever runs in a node.
         """
         self._make = _make_no_protocol
-        self._ready = TlsLayer.step
-        self._closed = _nothing
+        self._on_ready = TlsLayer.step
+        self._on_closed = _nothing
 
     def _refuse(self, error: Exception) -> None:
         """Send an alert, end the handshake, and give the other side `_LINGER_S` to close the socket.
@@ -160,7 +159,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         Closing a socket with unread input resets the connection, and the alert with the reason could
         be lost. So this side only stops sending.
         """
-        self._is_over = True
+        self._ignores_input = True
         if not isinstance(error, ssl.SSLError):  # for its own errors, OpenSSL has already queued an alert
             self._queue_close_notify()
         self._send()
@@ -171,8 +170,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def _fail(self, error: Exception) -> None:
         """Call `failed`, unless the handshake has already succeeded or failed."""
-        failed = self._failed
-        self._failed = None
+        failed = self._on_failed
+        self._on_failed = None
         if failed is not None:
             failed(error)
 
@@ -184,12 +183,12 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self.step()
 
     def data_received(self, data: bytes) -> None:
-        if self._is_over:
+        if self._ignores_input:
             return
         self.has_received = True
         self._incoming.write(data)
         if self._protocol is None:
-            self._ready(self)
+            self._on_ready(self)
         else:
             self._receive()
 
@@ -226,7 +225,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             return parts, True
         except ssl.SSLError as error:
             self._error = self._describe(error)
-            self._is_over = True
+            self._ignores_input = True
             return parts, False
         return parts, True  # an empty read also means `close_notify`
 
@@ -240,14 +239,15 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Notify the protocol once that the other side's data has ended, and return whether the
         protocol still sends.
         """
-        if self._stays_open is None:
+        if not self._has_reported_eof:
             assert self._protocol is not None, "the handshake is done"
-            self._is_over = True
+            self._ignores_input = True
             self._stays_open = bool(self._protocol.eof_received())
+            self._has_reported_eof = True
         return self._stays_open
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._is_over = True
+        self._ignores_input = True
         if self._lingering is not None:
             self._lingering.cancel()
         if self._protocol is not None:
@@ -257,7 +257,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             return
         # The handshake never succeeded.
         self._fail(exc or ConnectionResetError("the connection was closed during the TLS handshake"))
-        closed = self._closed
+        closed = self._on_closed
         self._release()
         closed()
 

@@ -1,7 +1,7 @@
 """The connections of a port with TLS, from their first bytes until their handshake is done.
 
 The first bytes show whether a client uses TLS. A handshake takes milliseconds of CPU time, and an
-election timeout may be only 150 ms. So each turn of the event loop does one step of one handshake,
+election timeout may be only 150 ms. So each pass of the event loop does one step of one handshake,
 and `handshake_scheduler.py` decides which handshake.
 """
 
@@ -21,8 +21,8 @@ from raft_engine.transport.handshake_scheduler import SILENT_S, HandshakeTurns
 from raft_engine.transport.tls import TlsLayer, end_sending
 
 ARRIVALS_MAX: Final = 256
-"""The default limit of connections that have no protocol yet. Beyond it, the connection that has
-been idle longest is closed.
+"""The default limit of connections that are not yet handed to the application's protocol. Beyond it, the
+oldest connection that has sent nothing is closed, or else the new one.
 """
 OPENING_S: Final = 2.0
 """How long a client may keep a port waiting by default: once before the handshake, and once more
@@ -60,8 +60,8 @@ class TlsPort:
 
     Attributes:
         tls: Returns the settings for a new connection, or None if the port does not use TLS.
-        make: Returns the protocol of a connection whose client began to send at the given time of
-            the event loop.
+        make: Creates the application's protocol for a connection. Its argument is the time, on the event
+            loop's clock, from which that protocol's time limit for the first message counts.
         refusal: Returns the reply to a client that does not use TLS although it must.
         failed: Called with the error of a handshake and the address of the client.
     """
@@ -75,11 +75,11 @@ class TlsPort:
 
     def __post_init__(self) -> None:
         self._arrivals: dict[_Arrival, None] = {}
-        """The connections without a protocol, in the order of their arrival."""
-        self._turns: HandshakeTurns[_Arrival] = HandshakeTurns()
-        self._is_turn_due = False
-        """Whether `_turn` is scheduled."""
-        self._later: asyncio.TimerHandle | None = None
+        """The connections that are not yet handed to the application's protocol, in the order of their arrival."""
+        self._scheduler: HandshakeTurns[_Arrival] = HandshakeTurns()
+        self._is_step_scheduled = False
+        """Whether `_step_one_handshake` is scheduled."""
+        self._retry_timer: asyncio.TimerHandle | None = None
         """The timer that tries again, while clients wait but none may begin."""
         self._all_gone = asyncio.Event()
 
@@ -89,7 +89,7 @@ class TlsPort:
         return self.make(asyncio.get_running_loop().time()) if tls is None else _Arrival(self, tls)
 
     async def close(self) -> None:
-        """Close all connections that have no protocol yet; return when they are closed."""
+        """Close all connections that are not yet handed to the application's protocol, and wait for that."""
         for arrival in list(self._arrivals):
             arrival.socket.abort()
         while self._arrivals:
@@ -106,7 +106,7 @@ class TlsPort:
             next(silent, arrival).socket.abort()
 
     def gone(self, arrival: _Arrival) -> None:
-        """Forget a connection that is closed, or has a protocol now."""
+        """Forget a connection that is closed, or is handed to the application's protocol."""
         self._arrivals.pop(arrival, None)
         self._end(arrival)
         if not self._arrivals:
@@ -114,9 +114,9 @@ class TlsPort:
 
     def _end(self, arrival: _Arrival) -> None:
         """Take this client out of the handshake scheduler, so that a waiting client may begin at once."""
-        self._turns.end(arrival, arrival.network)
-        if self._later is not None:
-            self._take_turns()
+        self._scheduler.end(arrival, arrival.network)
+        if self._retry_timer is not None:
+            self._schedule_step()
 
     def open(self, arrival: _Arrival, begun: float) -> asyncio.Protocol:
         """Return the protocol for a client that is accepted."""
@@ -131,36 +131,67 @@ class TlsPort:
         """Begin or continue a handshake when its turn comes."""
         now = asyncio.get_running_loop().time()
         if arrival.has_begun:
-            self._turns.proceed(arrival, arrival.network, now)
+            self._scheduler.proceed(arrival, arrival.network, now)
         else:
-            self._turns.begin(arrival, arrival.network, now)
-        self._take_turns()
+            self._scheduler.begin(arrival, arrival.network, now)
+        self._schedule_step()
 
     # -- handshakes --------------------------------------------------------------------------------
 
-    def _take_turns(self) -> None:
-        """Schedule `_turn` for the next turn of the event loop."""
-        if self._later is not None:
-            self._later.cancel()
-            self._later = None
-        if not self._is_turn_due:
-            self._is_turn_due = True
-            asyncio.get_running_loop().call_soon(self._turn)
+    def _schedule_step(self) -> None:
+        """Schedule `_step_one_handshake` for the next pass of the event loop."""
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+            self._retry_timer = None
+        if not self._is_step_scheduled:
+            self._is_step_scheduled = True
+            asyncio.get_running_loop().call_soon(self._step_one_handshake)
 
-    def _turn(self) -> None:
+    def _step_one_handshake(self) -> None:
         """Do one step of one handshake."""
-        self._is_turn_due = False
+        self._is_step_scheduled = False
         loop = asyncio.get_running_loop()
-        arrival = self._turns.take(loop.time())
+        arrival = self._scheduler.take(loop.time())
         if arrival is not None:
-            self._take_turns()
+            self._schedule_step()
             arrival.step()
-        elif self._turns.is_waiting:
-            self._later = loop.call_later(SILENT_S, self._take_turns)
+        elif self._scheduler.is_waiting:
+            self._retry_timer = loop.call_later(SILENT_S, self._schedule_step)
+
+
+class _ClientClock:
+    """Limits how long one client keeps the port waiting. It is paused while the client waits for the port."""
+
+    def __init__(self, port: TlsPort) -> None:
+        self._port = port
+        self._left_s = port.opening_s
+        self._resumed_at = 0.0
+        self._timer: asyncio.TimerHandle
+
+    @property
+    def used_s(self) -> float:
+        """The time that the client has used since the last `reset`, up to the last `pause`."""
+        return self._port.opening_s - self._left_s
+
+    def resume(self, on_expiry: Callable[[], None]) -> None:
+        loop = asyncio.get_running_loop()
+        self._resumed_at = loop.time()
+        self._timer = loop.call_later(self._left_s, on_expiry)
+
+    def pause(self) -> None:
+        self._timer.cancel()
+        self._left_s -= asyncio.get_running_loop().time() - self._resumed_at
+
+    def reset(self) -> None:
+        """Give the client its full time again. The clock must be paused."""
+        self._left_s = self._port.opening_s
+
+    def cancel(self) -> None:
+        self._timer.cancel()
 
 
 class _Arrival(asyncio.Protocol):
-    """One connection without a protocol."""
+    """One connection that is not yet handed to the application's protocol."""
 
     def __init__(self, port: TlsPort, tls: PortTls) -> None:
         self.is_silent = True
@@ -175,10 +206,7 @@ class _Arrival(asyncio.Protocol):
         """The TLS layer. It is created at the first step, because it takes much more memory than a
         waiting connection.
         """
-        self._left_s = port.opening_s
-        """How much longer the client may keep the port waiting."""
-        self._waits_since = 0.0
-        self._timer: asyncio.TimerHandle
+        self._clock = _ClientClock(port)
 
     @property
     def host(self) -> str:
@@ -192,13 +220,8 @@ class _Arrival(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.socket = cast("asyncio.Transport", transport)
         self.network = network_of(self.host)
-        self._wait_for_client()
+        self._clock.resume(on_expiry=self.socket.abort)
         self._port.arrived(self)
-
-    def _wait_for_client(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._waits_since = loop.time()
-        self._timer = loop.call_later(self._left_s, self.socket.abort)
 
     def data_received(self, data: bytes) -> None:
         if self._is_refused:
@@ -229,23 +252,22 @@ class _Arrival(asyncio.Protocol):
         self._closed()
 
     def _closed(self) -> None:
-        self._timer.cancel()
+        self._clock.cancel()
         self._port.gone(self)
 
     def _wait_for_turn(self, _layer: TlsLayer | None = None) -> None:
         """Queue the next step of the handshake. The wait for the turn does not count against the client."""
         self.socket.pause_reading()
-        self._timer.cancel()
-        self._left_s -= asyncio.get_running_loop().time() - self._waits_since
+        self._clock.pause()
         self._port.enqueue(self)
 
     def step(self) -> None:
         """Begin or continue the handshake."""
         layer = self._layer
         if layer is None:
-            self._left_s = self._port.opening_s
+            self._clock.reset()  # the handshake gets its own `opening_s`
             layer = self._layer = self._make_layer()
-        self._wait_for_client()
+        self._clock.resume(on_expiry=self.socket.abort)
         self.socket.resume_reading()
         layer.step()
 
@@ -269,6 +291,5 @@ class _Arrival(asyncio.Protocol):
         The protocol may have a time limit for the client's first message. Its start is backdated by the
         time that the client has already kept the port waiting, so that this time counts against the limit.
         """
-        self._timer.cancel()
-        used_s = self._port.opening_s - self._left_s
-        return self._port.open(self, begun=asyncio.get_running_loop().time() - used_s)
+        self._clock.cancel()
+        return self._port.open(self, begun=asyncio.get_running_loop().time() - self._clock.used_s)

@@ -57,7 +57,7 @@ class Comparison(msgspec.Struct, frozen=True):
 
     @property
     def difference(self) -> str:
-        """The difference as a clause for a message, if some voters differ."""
+        """A clause for a message about this node, which names the voters in `differing`. Use it only if there are any."""
         nodes = ", ".join(map(str, self.differing))
         noun = "nodes" if len(self.differing) > 1 else "node"
         return f"its state after entry {self.index} differs from that of {noun} {nodes}"
@@ -85,10 +85,10 @@ def compare(
             missing.append(node)
         else:
             digests[node] = answer.digest
-    voters_by_digest = Counter(digests.values())
+    count_by_digest = Counter(digests.values())
     if me in voters:
-        voters_by_digest[own.digest] += 1
-    majority_digests = [digest for digest, count in voters_by_digest.items() if 2 * count > len(voters)]  # at most one
+        count_by_digest[own.digest] += 1
+    majority_digests = [digest for digest, count in count_by_digest.items() if 2 * count > len(voters)]  # at most one
     return Comparison(
         finished_at=now,
         index=index,

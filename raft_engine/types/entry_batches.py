@@ -54,7 +54,7 @@ def decode_records(buffer: bytes | memoryview) -> list[Entry]:
     offset = 0
     end = len(whole)
     while offset < end:
-        # The checks of `decode_record` are repeated here, because this module is compiled and faster.
+        # The checks of `decode_record` are repeated here, because mypyc compiles this module, so they run faster.
         if offset + HEADER_BYTES <= end:
             header: tuple[int, int, int, int, int, Term, NodeId, LogIndex] = _unpack_header(whole, offset)
             length, crc, version, kind, _reserved, term, node_id, index = header
@@ -69,7 +69,8 @@ def decode_records(buffer: bytes | memoryview) -> list[Entry]:
                 entries.append(Entry(term, node_id, index, kind, whole[offset:stop]))
                 offset = stop
                 continue
-        entry = decode_record(whole, offset)  # raises the error that says what is wrong
+        # The checks above have failed. `decode_record` has the last word, and raises an error that says what is wrong.
+        entry = decode_record(whole, offset)
         entries.append(entry)
         offset += len(entry.record)
     return entries

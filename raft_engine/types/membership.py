@@ -73,7 +73,7 @@ class Membership(msgspec.Struct, frozen=True):
 
     def is_voter(self, peer: PeerId) -> bool:
         """Return whether `peer` is a voter in this incarnation."""
-        for config in self.configs:  # noqa: SIM110 (asked for every batch, and a generator costs several times the question)
+        for config in self.configs:  # noqa: SIM110 (called for every batch, and a generator is several times slower)
             if config.get(peer.node_id) == peer.incarnation:
                 return True
         return False
@@ -134,5 +134,5 @@ def decode_membership(data: bytes) -> Membership:
 
 
 def uniform(voters: Iterable[PeerId], nodes: dict[NodeId, NodeAddress]) -> Membership:
-    """Return a configuration with one voter set and no learner."""
+    """Return a configuration that is not joint, and so has one voter set. It has no learner."""
     return Membership(({peer.node_id: peer.incarnation for peer in sorted(voters)},), {}, nodes)

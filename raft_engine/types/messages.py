@@ -1,10 +1,11 @@
 """The messages between nodes.
 
 Every message travels in an envelope that names the sender and the receiver by id and incarnation. A
-message for another incarnation never reaches the core. Requests carry the sender's vote, the
-replication session and the heartbeat round. Answers repeat these values, so that late answers are
-recognised. Source: Raft paper figure 2, 13; dissertation 3.10, 6.4, 9.6; openraft `raft/message/`;
-etcd `tracker/`.
+message for another incarnation never reaches the core. Appends and snapshot chunks carry the sender's
+vote, the replication session and the heartbeat round. Their answers repeat these values, so that late
+answers are recognised.
+
+Source: Raft paper figure 2, 13; dissertation 3.10, 6.4, 9.6; openraft `raft/message/`; etcd `tracker/`.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ class VoteResponse(msgspec.Struct, frozen=True):
     Attributes:
         vote: The voter's own vote, saved before this was sent.
         reason: Why the vote was refused: `lease`, `log`, `vote`, `term`, `mute` or `removed`.
+            `mute` means that the node may not vote at all.
     """
 
     term: Term
@@ -104,7 +106,8 @@ class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
     """A part of a snapshot of `meta.size_bytes` bytes, from `offset`.
 
     The answer reports how much the receiver has, so that an interrupted transfer resumes there. For
-    a checkpoint snapshot, the bytes are those of the state machine's file (`runtime/shipments.py`).
+    a point (a checkpoint without data), the bytes are those of the state machine's file
+    (`runtime/shipments.py`).
 
     Attributes:
         done: Whether this is the last chunk.

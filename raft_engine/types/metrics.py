@@ -89,7 +89,8 @@ class Alarm(msgspec.Struct, frozen=True):
 
 
 class RuntimeFlags(msgspec.Struct, frozen=True):
-    """The timer switches that can change at run time. They never affect a trigger.
+    """The timer switches that can change at run time. They never affect a trigger, such as an
+    election that an operator requests.
 
     Attributes:
         enable_tick: All timers of elections and heartbeats.
@@ -142,11 +143,12 @@ class RaftMetrics(msgspec.Struct, frozen=True):
             machine is damaged, or is not verified yet.
         snapshot_is_point: Whether the newest snapshot is a point. A point has no copy of the data,
             and only names the last entry that is safely stored in the state machine's own files.
-        waiting_ms: On the leader, how long the oldest entry that each member has not stored has
+        waiting_ms: On the leader, for each member, how long the oldest entry that it lacks has
             waited. For the leader itself, a committed entry waits until it is applied.
         stalled_members: On the leader, the members whose wait has reached `stall_timeout_ms`, and
             the leader itself while it is out of service.
-        held_up_by: The stall of the disk that keeps this node from storing or applying entries, or "".
+        held_up_by: A description of the disk stall that keeps this node from storing or applying
+            entries, or "".
     """
 
     me: PeerId

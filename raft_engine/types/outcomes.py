@@ -69,7 +69,7 @@ class Refusal(msgspec.Struct, frozen=True):
     hint_steps: tuple[HintStep, ...] = ()
 
     def __post_init__(self) -> None:
-        keep_steps(self, self.hint)
+        keep_steps(self, self.hint)  # fills `hint_steps`, although the struct is frozen
 
 
 class WriteOutcome(msgspec.Struct, frozen=True, gc=False):

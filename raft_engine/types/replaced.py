@@ -1,8 +1,11 @@
 """The clusters that this cluster has replaced, and the known boots of their nodes.
 
 After the loss of a majority, a new cluster is made from the log of a surviving node. A node of the
-old cluster that starts again must not continue. But an old node that has never stopped shows that
-the majority was not really lost. Source: docs/disaster.md.
+old cluster that starts again must not serve the old cluster again. But an old node that has never
+stopped shows that the majority was not really lost.
+
+A *boot* is one start of a node on a data directory.
+Source: docs/disaster.md.
 """
 
 from __future__ import annotations
@@ -25,8 +28,9 @@ class KnownBoot(msgspec.Struct, frozen=True, omit_defaults=True):
     """A boot of another node that this node knows, and the last address of that node's raft port.
 
     Attributes:
-        took_part: That node's last boot that participated, if `boot` is on a copied directory and
-            has not participated.
+        took_part: Normally None. A node that starts on a copy of its directory takes no part in the
+            cluster until the copy is confirmed. Meanwhile `boot` is that start, and this is the last
+            start that did take part. It is kept so that the original directory is still accepted.
     """
 
     node_id: NodeId
@@ -45,7 +49,7 @@ class ReplacedCluster(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes:
         boots: The last known boot of each node.
-        last: The last entry that the successor took over. None if version 0.2 made the successor.
+        last: The last entry that the new cluster took over. None if version 0.2 made the new cluster.
     """
 
     cluster_id: str
@@ -76,6 +80,7 @@ def merged(mine: Replaced, theirs: Iterable[ReplacedCluster]) -> Replaced:
 
 
 def _with_later_boots(mine: ReplacedCluster, theirs: ReplacedCluster) -> ReplacedCluster:
+    """Return `mine` with the later boot of each node. Beyond `BOOTS_MAX` nodes, the lowest peer ids are kept."""
     boots = {known.peer: known for known in mine.boots}
     for known in theirs.boots:
         if known.peer not in boots or boots[known.peer].boot.number < known.boot.number:

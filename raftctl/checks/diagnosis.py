@@ -134,7 +134,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """What is wrong with the last recorded backup. The text is empty if nothing is wrong."""
     settings: Mapping[int, NodeSettings | None] = {}
     """The settings of each node that answers; None if its version does not report them."""
-    has_tokens_file: Mapping[int, bool] = {}
+    uses_admins_tokens: Mapping[int, bool] = {}
     """Whether a node uses the tokens in `certificate_folder`, as far as that is known."""
     own_clients: Sequence[Client] = ()
     """The clients in the tokens file of `certificate_folder`."""

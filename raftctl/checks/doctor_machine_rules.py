@@ -38,7 +38,7 @@ def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _directory_may_be_old(facts: DoctorInput) -> bool:
     """Return whether every node that could be checked uses other tokens than this copy of the certificate directory."""
-    return bool(facts.has_tokens_file) and not any(facts.has_tokens_file.values())
+    return bool(facts.uses_admins_tokens) and not any(facts.uses_admins_tokens.values())
 
 
 def _apply(facts: DoctorInput) -> Command:

@@ -4,6 +4,8 @@ A difference in the tokens, `tls.refuse`, `tls.domain` or `tls.accept_expired` i
 difference is only `info`. Host names are not compared, because one machine may have several.
 
 The *admin's tokens file* is the one in the certificate directory on this machine, and `facts.own_clients` are its clients.
+A node is *up to date* if it uses the tokens of that file, and *outdated* if it is known to use others. A client that a
+node accepts, but that file lacks, counts as *revoked*.
 """
 
 from __future__ import annotations
@@ -32,25 +34,30 @@ their own.
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report nodes whose clients differ from those of other nodes, or from those in the admin's tokens file."""
-    reporting = _reported_settings(facts)
-    all_clients = {client for reported in reporting.values() for client in reported.clients}
-    outdated = [node for node, is_same in facts.has_tokens_file.items() if not is_same]
-
+    all_clients = {client for reported in _reported_settings(facts).values() for client in reported.clients}
     if all_clients:
         yield from _open_to_everyone(facts)
 
-    nodes_by_missing = _nodes_by_missing_clients(facts, all_clients, outdated)
-    for missing, nodes in nodes_by_missing.items():
-        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
-        yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, outdated or reporting))
+    outdated_nodes = _outdated_nodes(facts)
+    missing_clients = list(_missing_clients(facts, all_clients))
+    yield from missing_clients
 
-    if outdated:
-        revoked = sorted({client.name for client in all_clients - {*facts.own_clients}})
-        is_revoked_on_some_nodes = bool(revoked) and any(facts.has_tokens_file.values())
-        # A finding about missing clients already advises copying the file, so a second one needs a reason of its own.
-        if not nodes_by_missing or is_revoked_on_some_nodes:
-            yield _outdated_tokens(facts, outdated, revoked)
-    yield from _by_name(facts)
+    # A finding about missing clients already advises copying the file. Another finding is worth adding only if
+    # a revocation has reached some nodes, but not all.
+    revoked_names = sorted({client.name for client in all_clients - {*facts.own_clients}})
+    is_revocation_partial = bool(revoked_names) and _is_any_node_up_to_date(facts)
+    if outdated_nodes and (is_revocation_partial or not missing_clients):
+        yield _outdated_tokens(facts, outdated_nodes, revoked_names)
+
+    yield from _admitted_by_owner_name(facts)
+
+
+def _outdated_nodes(facts: DoctorInput) -> list[int]:
+    return [node for node, is_up_to_date in facts.uses_admins_tokens.items() if not is_up_to_date]
+
+
+def _is_any_node_up_to_date(facts: DoctorInput) -> bool:
+    return any(facts.uses_admins_tokens.values())
 
 
 def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -62,21 +69,23 @@ def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
-def _nodes_by_missing_clients(
-    facts: DoctorInput, all_clients: set[Client], outdated: Sequence[int]
-) -> dict[tuple[str, ...], list[int]]:
-    """Group the nodes that require tokens by the clients that they lack. Each client is given as `NAME (ROLE)`.
+def _missing_clients(facts: DoctorInput, all_clients: set[Client]) -> Iterator[Diagnosis]:
+    """Report the nodes that lack some of `all_clients`, which are the clients that any node accepts."""
+    for missing, nodes in _nodes_by_missing_clients(facts, all_clients).items():
+        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
+        nodes_to_update = _outdated_nodes(facts) or _reported_settings(facts)
+        yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, nodes_to_update))
 
-    Args:
-        all_clients: The clients that any node accepts.
-        outdated: The nodes whose tokens differ from the admin's tokens file.
-    """
+
+def _nodes_by_missing_clients(facts: DoctorInput, all_clients: set[Client]) -> dict[tuple[str, ...], list[int]]:
+    """Group the nodes that require tokens by the clients that they lack. Each client is given as `NAME (ROLE)`."""
+    is_any_node_outdated = bool(_outdated_nodes(facts))
     lacking: dict[tuple[str, ...], list[int]] = {}
     for node, reported in _reported_settings(facts).items():
         if not reported.clients:
             continue
-        if outdated and facts.has_tokens_file.get(node):
-            continue  # the node has the admin's tokens file, so any client that the node lacks was revoked
+        if is_any_node_outdated and facts.uses_admins_tokens.get(node):
+            continue  # the node is up to date, so any client that the node lacks was revoked
         missing = tuple(sorted(f"{client.name} ({client.role})" for client in all_clients - {*reported.clients}))
         if missing:
             lacking.setdefault(missing, []).append(node)
@@ -86,16 +95,17 @@ def _nodes_by_missing_clients(
 def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence[str]) -> Diagnosis:
     """Return the finding about nodes that lack the admin's tokens file.
 
-    It is only a remark if nothing shows that this file is meant for the nodes.
+    That file may be unrelated to these nodes, so the finding is only `info`. It is a warning if some node already uses
+    the file, or if the file has an admin and so could serve to run the cluster.
     """
-    is_for_nodes = any(facts.has_tokens_file.values()) or any(one.role == "admin" for one in facts.own_clients)
+    is_for_nodes = _is_any_node_up_to_date(facts) or any(client.role == "admin" for client in facts.own_clients)
     evidence = f"the tokens on {node_list(nodes)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
     if is_for_nodes and revoked:
         evidence += f", and still include {listed(revoked)}"
     return Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _to_copy_tokens(facts, nodes))
 
 
-def _by_name(facts: DoctorInput) -> Iterator[Diagnosis]:
+def _admitted_by_owner_name(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report tokens files that admit certificates by their owner's name.
 
     Versions before 0.4.0 wrote such lines. With such a line, a new certificate of the owner undoes a
@@ -121,10 +131,12 @@ def _to_replace_line(facts: DoctorInput, client: Client) -> Advice:
 
 def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | None]) -> list[Client]:
     """Return the lines that admit all certificates which `raftctl cert` ever made for one owner."""
-    secure = [status.tls for status in observed.statuses if status.tls is not None]
-    domains = {tls.domain for tls in secure if tls.own_authorities}
-    clients = dict.fromkeys(client for one in settings if one is not None for client in one.clients)
-    return [one for one in clients if _is_name_of_owner(one.certificate or "", domains)]
+    tls_of_nodes = [status.tls for status in observed.statuses if status.tls is not None]
+    # Only under a CA of raftctl is a name of the form `client-OWNER.DOMAIN` shared by all certificates of an owner.
+    domains_of_raftctl_cas = {tls.domain for tls in tls_of_nodes if tls.own_authorities}
+    known_settings = [node_settings for node_settings in settings if node_settings is not None]
+    clients = dict.fromkeys(client for node_settings in known_settings for client in node_settings.clients)
+    return [client for client in clients if _is_name_of_owner(client.certificate or "", domains_of_raftctl_cas)]
 
 
 def _is_name_of_owner(name: str, domains: Container[str]) -> bool:

@@ -20,21 +20,21 @@ T = TypeVar("T")
 
 _PACKED: Final = "application/vnd.msgpack"
 _CHECK_ENDPOINTS: Final = Advice("check the endpoints", Command("context list"))
-_IN_PLACE_OF_HTTP: Final[Mapping[str, Hint]] = {
+_HINTS_FOR_RAFTCTL: Final[Mapping[str, Hint]] = {
     "not_leader": "the leader has changed; repeat the command",
     "raft_stopped": Advice("for the fix", Command("doctor")),
     "raft_running": Advice("the engine was started meanwhile", see("status")),
 }
-"""Replacements for the hints of nodes that name an HTTP request, which would not help a user of raftctl."""
+"""For these error codes, the node's hint names an HTTP request. That would not help a user of raftctl."""
 _CANNOT_SERVE: Final = frozenset({"no_leader", "raft_stopped", "recovering", "blank", "shutting_down", "other_cluster"})
 """The error codes of a node that did nothing. Another node may be able to serve the request."""
 GAVE_UP: Final = "timed_out"
 """Error code of a read that was not confirmed in time, for example on an isolated node."""
 
-with signals.deferred():
-    msgspec.json.Decoder(NodeStatus)
 # The first use of a Struct by msgspec in two threads at once crashes the interpreter (0.22), so it
 # happens here, before there is a second thread.
+with signals.deferred():
+    msgspec.json.Decoder(NodeStatus)
 
 
 def decoded(reply: Reply, kind: type[T], where: str) -> T:
@@ -43,10 +43,10 @@ def decoded(reply: Reply, kind: type[T], where: str) -> T:
     if kind is bytes:
         return cast("T", reply.body)
     try:
-        decoded: Any = msgspec.json.decode(reply.body)
+        document: Any = msgspec.json.decode(reply.body)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise not_an_endpoint(where, str(error)) from error
-    return converted(decoded, kind, where)
+    return converted(document, kind, where)
 
 
 def key_page(reply: Reply) -> models.KeyPage:
@@ -94,7 +94,7 @@ def require_endpoint(reply: Reply, method: str, url: str, path: str) -> Reply:
         CtlError: `not_an_endpoint` for a read; `unclear_answer` for a change, because a proxy may have passed
             the change on.
     """
-    if not 200 <= reply.status < 300 or "x-raft-node" in reply.headers or _reads_as_ours(reply, method, path):
+    if not 200 <= reply.status < 300 or "x-raft-node" in reply.headers or _has_form_of_node_reply(reply, method, path):
         return reply
     error = not_an_endpoint(url, "its reply lacks X-Raft-Node")
     if method == "GET":
@@ -104,13 +104,16 @@ def require_endpoint(reply: Reply, method: str, url: str, path: str) -> Reply:
     )
 
 
-def _reads_as_ours(reply: Reply, method: str, path: str) -> bool:
+def _has_form_of_node_reply(reply: Reply, method: str, path: str) -> bool:
     """Return whether the reply has the form of a node's reply, although a proxy removed the headers."""
     if reply.headers.get("content-type") == _PACKED:
         return True
-    if method == "GET" and not path.startswith("/v1/kv?"):
-        is_page = reply.headers.get("content-type", "").startswith("text/html")
-        return not is_page and reply.headers.get("etag", "").strip('"').isdecimal()
+    is_read_of_one_key = method == "GET" and not path.startswith("/v1/kv?")
+    if is_read_of_one_key:
+        # The body is the value, which may be anything. But a node sends the key's revision as the ETag.
+        is_html = reply.headers.get("content-type", "").startswith("text/html")
+        has_revision = reply.headers.get("etag", "").strip('"').isdecimal()
+        return has_revision and not is_html
     try:
         msgspec.json.decode(reply.body, type=models.ItemList if method == "GET" else models.WriteReply)
     except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -153,6 +156,7 @@ def code_of(reply: Reply) -> str:
 
 
 def failure(reply: Reply, where: str) -> CtlError:
+    """Return the error for a failed reply. A reply without an error document is taken not to come from a node."""
     problem = problem_of(reply)
     if problem is None or not problem.code:
         if reply.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
@@ -164,7 +168,7 @@ def failure(reply: Reply, where: str) -> CtlError:
         check = Advice(_CHECK_ENDPOINTS, "for an etcd cluster: --engine etcd")
         return CtlError("not_an_endpoint", message, hint=check, status=reply.status)
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
-    advice = _IN_PLACE_OF_HTTP.get(problem.code) or problem.advice
+    advice = _HINTS_FOR_RAFTCTL.get(problem.code) or problem.advice
     if problem.code == "tls_required" and where.startswith("http://"):
         # Name the whole URL, because the user may have typed a bare host without the port.
         advice = f"use https://{where.removeprefix('http://')}"

@@ -22,7 +22,15 @@ from raftctl.session import Session
 def use_context_of(session: Session, folder: CertificateFolder) -> None:
     """Point the session at the directory's cluster, unless the command line names a cluster.
 
-    An existing context of that cluster is preferred. Without one, a context is derived from the directory.
+    The first of these that exists is used:
+
+    1. `-e` or `-c` on the command line.
+    2. The context that was made for this copy of the directory.
+    3. The endpoint in the environment.
+    4. A context that trusts the directory's CA, such as an imported one.
+    5. The current context, if it has no CA and names one of the directory's machines.
+    6. A new context that is derived from the directory, if the directory has machines.
+    7. The current cluster.
 
     Raises:
         CtlError: The context belongs to another cluster, or none can be derived.
@@ -36,15 +44,34 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
         if _is_name_of_cluster(flags.context, folder) and flags.context not in read_config().contexts:
             _derive(session, folder, flags.context)
         return
-    if existing := _existing_context(settings, folder):
-        if existing != settings.context_name:
-            session.switch_context(existing)
-        return
-    if _needs_derived_context(settings, folder):
+    if own := context_of(folder):
+        own_name, _entry = own
+        _switch_unless_current(session, own_name)
+    elif variable("ENDPOINT"):
+        _refuse_folder_of_other_cluster(session, folder)
+    elif trusting_name := _context_trusting_authority(settings, folder):
+        _switch_unless_current(session, trusting_name)
+    elif folder.machines and not _current_context_fits(settings, folder):
         _derive(session, folder, _free_context_name(folder))
-        return
-    # The current cluster stays. This call only refuses a directory that belongs to another cluster.
-    choose_folder(Settings(flags.but(context=settings.context_name)), folder.path)
+    else:
+        _refuse_folder_of_other_cluster(session, folder)
+
+
+def _switch_unless_current(session: Session, name: str) -> None:
+    if session.settings.context_name != name:
+        session.switch_context(name)
+
+
+def _refuse_folder_of_other_cluster(session: Session, folder: CertificateFolder) -> None:
+    """Check that the directory does not belong to another cluster than the current one, which stays in use.
+
+    `choose_folder` makes that check only for a cluster that is named. So the current context is passed as if by `-c`.
+
+    Raises:
+        CtlError: `other_cluster` if something shows that it does.
+    """
+    naming_current_context = session.flags.but(context=session.settings.context_name)
+    choose_folder(Settings(naming_current_context), folder.path)
 
 
 def _is_name_of_cluster(name: str, folder: CertificateFolder) -> bool:
@@ -53,13 +80,8 @@ def _is_name_of_cluster(name: str, folder: CertificateFolder) -> bool:
     return bool(names) and name.lower() == names[0]
 
 
-def _existing_context(settings: Settings, folder: CertificateFolder) -> str | None:
-    """Return the context of this copy of the directory, or else one that trusts its CA, such as an imported one."""
-    if own := context_of(folder):
-        own_name, _entry = own
-        return own_name
-    if variable("ENDPOINT"):
-        return None
+def _context_trusting_authority(settings: Settings, folder: CertificateFolder) -> str | None:
+    """Return the current context if it trusts the directory's CA, or else one that does and names one of its machines."""
     if settings.context_name and has_authority_of(folder, settings):
         return settings.context_name
     for name in read_config().contexts:
@@ -69,15 +91,9 @@ def _existing_context(settings: Settings, folder: CertificateFolder) -> str | No
     return None
 
 
-def _needs_derived_context(settings: Settings, folder: CertificateFolder) -> bool:
-    """Return whether a directory that has no context gets one, in place of the cluster that is current."""
-    if not folder.machines:
-        return False
-    if variable("ENDPOINT"):
-        return False
-    # A context without a CA cannot be recognised by its CA, so a shared machine is enough to keep it.
-    is_current_context_of_folder = _shares_machine(settings, folder) and settings.cacert is None
-    return not is_current_context_of_folder
+def _current_context_fits(settings: Settings, folder: CertificateFolder) -> bool:
+    """Return whether the current context names one of the directory's machines, and has no CA to compare instead."""
+    return _shares_machine(settings, folder) and settings.cacert is None
 
 
 def _free_context_name(folder: CertificateFolder) -> str | None:
@@ -99,11 +115,16 @@ def _derive(session: Session, folder: CertificateFolder, name: str | None) -> No
 
     It is also saved under `name`, unless that is None, so that the commands in advice reach this cluster too.
     """
-    session.assume_context(ContextEntry(()))  # the credential of another cluster's context must not count
+    _drop_current_context(session)
     entry = derived_context(folder, session.settings)
     session.assume_context(entry)
     if not session.flags.dry_run and name is not None:
         _save_and_switch(session, folder, name, entry)
+
+
+def _drop_current_context(session: Session) -> None:
+    """Replace the current context with an empty one, so that the credential of another cluster does not count."""
+    session.assume_context(ContextEntry(()))
 
 
 def _save_and_switch(session: Session, folder: CertificateFolder, name: str, entry: ContextEntry) -> None:
@@ -119,6 +140,5 @@ def _save_and_switch(session: Session, folder: CertificateFolder, name: str, ent
         session.output.warn(f"context {name} was not saved: {error.message}")
         return
     session.output.note(f"added context {name} for the cluster of {folder.path}")
-    session.assume_context(None)
-    if session.settings.context_name != name:
-        session.switch_context(name)
+    session.assume_context(None)  # back to the saved contexts, which include the new one
+    _switch_unless_current(session, name)

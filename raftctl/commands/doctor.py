@@ -181,7 +181,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         backup_problem=_backup_problem(session, now),
         settings=node_settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
-        has_tokens_file=_has_tokens_file(session, node_settings, tokens),
+        uses_admins_tokens=_has_tokens_file(session, node_settings, tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(folder, now) if folder and tokens is not None else {},
         revoked_names=_revoked_names(session, now, node_settings),
@@ -417,7 +417,7 @@ def _view(session: Session, facts: DoctorInput, report: Report) -> list[Part]:
     if observed.is_etcd:
         lines += _figures_of_etcd(session, facts, has_problems=bool(problems))
     members = observed.membership.nodes
-    if members and all(facts.has_tokens_file.get(node) for node in members):
+    if members and all(facts.uses_admins_tokens.get(node) for node in members):
         lines.append(prose(printable(f"Every node has the tokens of {facts.certificate_folder / TOKENS_FILE}.")))
     lines.append(_summary(report, fixes))
     if problems and observed.is_etcd:  # the tables push the findings off a small terminal

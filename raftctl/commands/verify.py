@@ -10,8 +10,8 @@ from raftctl.deadline import timeout_means
 from raftctl.session import Session
 
 _TIMEOUT_S: Final = 300.0
-"""A digest is computed while writes continue. It takes 8 s for a million keys, and minutes for ten
-million.
+"""The default of `--timeout`. A digest is computed while writes continue. It takes 8 s for a million
+keys, and minutes for ten million.
 """
 
 

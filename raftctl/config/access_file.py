@@ -38,8 +38,10 @@ class AccessFile(msgspec.Struct, frozen=True, rename="kebab", omit_defaults=True
     def encoded(self) -> bytes:
         """Return the contents of the file."""
         fields = msgspec.to_builtins(self)
-        lines = {name: tomlkit.string(text, multiline=True) for name, text in fields.items() if "\n" in str(text)}
-        return f"# This file holds a secret. Use it with: {Command('context import', FILE)}\n{tomlkit.dumps(fields | lines)}".encode()
+        multiline_fields = {name: tomlkit.string(text, multiline=True) for name, text in fields.items() if "\n" in str(text)}
+        heading = f"# This file holds a secret. Use it with: {Command('context import', FILE)}"
+        body = tomlkit.dumps(fields | multiline_fields)
+        return f"{heading}\n{body}".encode()
 
 
 def read_access(path: Path) -> AccessFile:

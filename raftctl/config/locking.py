@@ -30,13 +30,13 @@ def exclusive(path: str | Path, *, dry_run: bool = False) -> Iterator[None]:
     A dry run takes no lock, because that would create the directory.
     """
     folder = Path(os.path.realpath(path)).parent
-    own_lock = threading.get_ident(), folder
-    if dry_run or own_lock in _locked:
+    lock_key = threading.get_ident(), folder
+    if dry_run or lock_key in _locked:
         yield
         return
     with ExitStack() as cleanup:
-        _locked.add(own_lock)
-        cleanup.callback(_locked.discard, own_lock)
+        _locked.add(lock_key)
+        cleanup.callback(_locked.discard, lock_key)
         with suppress(OSError):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
@@ -70,15 +70,7 @@ def replace_file(target: Path, data: bytes) -> None:
     A file that cannot be replaced, such as a mount point, is overwritten instead.
     """
     try:
-        handle, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}-")
-        try:
-            with os.fdopen(handle, "wb") as file:
-                inherit(handle, target)
-                write_synced(file, data)
-            Path(name).replace(target)
-        except BaseException:
-            Path(name).unlink(missing_ok=True)
-            raise
+        _replace_by_renaming(target, data)
     except OSError as error:
         if error.errno not in _CANNOT_REPLACE or not target.exists():
             raise
@@ -87,3 +79,16 @@ def replace_file(target: Path, data: bytes) -> None:
         return
     with suppress(OSError):  # the new file is in place, so an error must not report that nothing was written
         sync_directory(target.parent)
+
+
+def _replace_by_renaming(target: Path, data: bytes) -> None:
+    """Write a temporary file beside `target`, and give it that name. After a failure, no temporary file is left."""
+    handle, name = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}-")
+    try:
+        with os.fdopen(handle, "wb") as file:
+            inherit(handle, target)
+            write_synced(file, data)
+        Path(name).replace(target)
+    except BaseException:
+        Path(name).unlink(missing_ok=True)
+        raise

@@ -46,7 +46,8 @@ from raftctl.credentials.certificates import (
 )
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, machine_in, settings_of, with_addresses, with_tuning
 from raftctl.credentials.renewal import in_folder, renewing
-from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent, write
+from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent
+from raftctl.credentials.secret_files import write as write_files
 from raftctl.credentials.tokens import TOKENS_FILE, has_id, owner_name, read_lines, with_new_id
 from raftctl.errors import CtlError, os_errors_as, usage
 from raftctl.text import for_shell, listed
@@ -291,12 +292,19 @@ class CertificateFolder:
 
     def unmatched_machines(self) -> list[Path]:
         """Return the directories of machines whose certificate this directory lacks, as after a partial copy."""
-        with suppress(CtlError):
-            directories = sorted(self.path.parent.glob(f"{self.domain}-*"))
-            stems = {path: f"node-{machine.node_id}" for path in directories if (machine := machine_in(path)) is not None}
-            named_for_their_node = {path: stem for path, stem in stems.items() if path == self._machine_directory(stem)}
-            return [path for path, stem in named_for_their_node.items() if stem not in self.machines]
-        return []
+        try:
+            paths = sorted(self.path.parent.glob(f"{self.domain}-*"))
+            return [path for path in paths if self._is_unmatched_machine(path)]
+        except CtlError:  # for example, the CA cannot be read, so the domain is unknown
+            return []
+
+    def _is_unmatched_machine(self, path: Path) -> bool:
+        """Return whether `path` has the settings of a node and is named for that node, but is not among `machines`."""
+        machine = machine_in(path)
+        if machine is None:
+            return False
+        stem = f"node-{machine.node_id}"
+        return path == self._machine_directory(stem) and stem not in self.machines
 
     def _machine_directory(self, stem: str) -> Path:
         """Return the path of a machine's directory, such as `orders-1` for the stem `node-1`."""
@@ -367,16 +375,20 @@ class CertificateFolder:
         A renewal keeps the id if it may, so that the nodes need no new tokens file.
         """
         present_name = self._present_name_with_id(wanted.stem)
-        if wanted.role and not any(line.host == present_name for line in self.tokens()):
-            # The role would add a line for this id, which would admit the old certificate too, even if it was revoked.
+        if self._could_undo_revocation(wanted, present_name):
             return None
-        if not wanted.role and self.is_revoked(wanted.stem):
+        if wanted.has_new_id or not present_name:
             return None
-        if wanted.has_new_id:
-            return None
-        if owner_of(present_name) != owner:  # there is no name with an id, or it has another domain
-            return None
-        return present_name
+        has_domain_changed = owner_of(present_name) != owner
+        return None if has_domain_changed else present_name
+
+    def _could_undo_revocation(self, wanted: Wanted, present_name: str) -> bool:
+        """Return whether keeping the id could bring a revoked certificate back, as the old and the new one would share it."""
+        if wanted.role:
+            # A line for the id will be written. That is safe only if the id has a line already.
+            return not any(line.host == present_name for line in self.tokens())
+        # The tokens file stays as it is. A line that is added later would admit both certificates.
+        return self.is_revoked(wanted.stem)
 
     def _present_name_with_id(self, stem: str) -> str:
         """Return the DNS name with an id in a client's present certificate, or an empty string if there is none."""
@@ -453,7 +465,10 @@ class CertificateFolder:
     def change_tokens(
         self, *, add: Sequence[TokenLine] = (), drop: Sequence[TokenLine] = (), revoke: Sequence[TokenLine] = ()
     ) -> None:
-        """Rewrite the tokens file, at most once in a `together` block. The file's other lines stay as they are.
+        """Rewrite the tokens file. The file's other lines stay as they are.
+
+        Call this at most once in a `together` block. It reads the file from disk, so a second call would discard the
+        changes of the first.
 
         Args:
             add: The lines to append.
@@ -474,6 +489,9 @@ class CertificateFolder:
     def together(self) -> Iterator[list[Callable[[], None]]]:
         """Write the files of the block atomically when the block ends. Other commands wait meanwhile.
 
+        Inside the block, `write` only collects the files. They are *pending*, and only `domain`, `_authority` and
+        `_content` see them. All other methods, such as `tokens` and `is_revoked`, read the files on disk.
+
         Yields:
             A list to which the block may add functions. They are called, also in a dry run, before any file gets
             its final name. If one of them fails, no file is written.
@@ -484,7 +502,7 @@ class CertificateFolder:
             self._pending = {}
             try:
                 yield before_files
-                write(list(self._pending.values()), replaces=True, first=before_files, dry_run=self._dry_run)
+                write_files(list(self._pending.values()), replaces=True, first=before_files, dry_run=self._dry_run)
                 if not self._dry_run:
                     self._delete_obsolete()
             finally:
@@ -503,7 +521,7 @@ class CertificateFolder:
                     path.unlink()
 
     def write(self, files: Sequence[NewFile], *, replaces: bool = False, hint: Hint = "") -> None:
-        """Write files, and their copies in the directories of machines."""
+        """Write files, and their copies in the directories of machines. In a `together` block, they become pending."""
         copies = [copy for file in files for copy in self._copies(file)]
         files = [*files, *copies]
         if not replaces:
@@ -511,7 +529,7 @@ class CertificateFolder:
         if self._pending is not None:
             self._pending |= {file.path: file for file in files}
         else:
-            write(files, replaces=replaces, hint=hint, dry_run=self._dry_run)
+            write_files(files, replaces=replaces, hint=hint, dry_run=self._dry_run)
 
     def _copies(self, file: NewFile) -> list[NewFile]:
         """Return the copies that the directories of machines get of a file in the certificate directory.
@@ -530,6 +548,7 @@ class CertificateFolder:
         return self._pending is not None and path in self._pending
 
     def _content(self, path: Path) -> bytes:
+        """Return the content that a file is going to have if it is pending, and otherwise its content on disk."""
         pending = (self._pending or {}).get(path)
         return _read(path) if pending is None else pending.contents
 

@@ -149,7 +149,7 @@ def test_a_damaged_node_that_cannot_be_rejoined_keeps_its_snapshot(voters, build
     node = leader(voters, config={"snapshot_logs_since_last": 100})
     damage(node)
     assert (BuildSnapshot() in node.do(SnapshotRequested(node.ticket(), 1000.0))) is builds
-    node.state.snapshot_tried = -100
+    node.state.snapshot_attempt_index = -100
     assert node.state.building_snapshot or BuildSnapshot() not in node.tick(10)
 
 

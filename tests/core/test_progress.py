@@ -72,7 +72,7 @@ def test_a_new_probe_keeps_what_is_matched_and_begins_a_session():
 
 def test_shipping_a_snapshot_goes_on_behind_it():
     target = progress()
-    target.ship(2, meta(1, 20))
+    target.begin_snapshot(2, meta(1, 20))
     assert (Mode.SNAPSHOT, 21, 0) == (target.mode, target.next, target.snapshot_offset)
     assert not target.has_room(64)
 

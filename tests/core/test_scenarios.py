@@ -37,7 +37,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.testing.scenario import difference, main, parse, replay
-from raft_engine.testing.scenarios.commands import WORDS, ScenarioError, usages
+from raft_engine.testing.scenarios.commands import COMMANDS, ScenarioError, usages
 from raft_engine.testing.scenarios.safety import Safety
 from tests.core.builder import Node, append, at, elected, entry, leader, leads, vote
 
@@ -56,7 +56,7 @@ def test_every_word_of_the_language_is_used_by_some_scenario():
     for path in FILES:
         for step in parse(path.read_text()):
             used |= {line.removeprefix("quiet ").split()[0] for _, line in step.commands}
-    assert set() == WORDS.keys() - used
+    assert set() == COMMANDS.keys() - used
 
 
 def test_every_scenario_begins_with_what_it_shows():
@@ -68,7 +68,7 @@ PAGE = (HERE.parents[1] / "docs" / "internals" / "scenarios.md").read_text()
 
 def test_the_page_names_every_word():
     named = PAGE.partition("## Words\n\n")[2].partition("\n\n")[0]
-    assert re.findall(r"`(\w+)`", named) == list(WORDS)
+    assert re.findall(r"`(\w+)`", named) == list(COMMANDS)
 
 
 def test_the_help_describes_the_command_in_a_whole_sentence(capsys):
@@ -79,7 +79,7 @@ def test_the_help_describes_the_command_in_a_whole_sentence(capsys):
 
 def test_the_command_explains_every_word(capsys):
     assert main(["--words"]) == 0
-    assert re.findall(r"^(\w+).*\n    \S", capsys.readouterr().out, re.MULTILINE) == list(WORDS)
+    assert re.findall(r"^(\w+).*\n    \S", capsys.readouterr().out, re.MULTILINE) == list(COMMANDS)
 
 
 def test_a_scenario_that_says_something_else_fails_with_the_difference(tmp_path: Path):

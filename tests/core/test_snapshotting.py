@@ -119,7 +119,7 @@ def node_with_sizes(**settings) -> Node:
     node = node_with(config=BY_BYTES | settings.pop("config", {}), **settings)
     node.state.log.sizes = LogSizes((index, 100) for index in range(2, 9))
     node.state.committed = node.state.apply_submitted = 8
-    node.state.snapshot_tried_total = node.state.log.sizes.total
+    node.state.snapshot_attempt_log_bytes = node.state.log.sizes.total
     return node
 
 

@@ -190,7 +190,7 @@ def test_a_postponed_mark_waits_for_a_request(digests):
     digests.postpone_next()
     with digests._changed:
         postponed = digests.mark(TwoBlocks(1))
-        assert digests._first() is None
+        assert digests._most_urgent() is None
     assert digests.ask(LogIndex(1)) is postponed
     assert postponed.value.result(20) == digests.mark(TwoBlocks(2)).value.result(20)
 

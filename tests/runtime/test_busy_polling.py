@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.runtime import busy_polling
-from raft_engine.runtime.busy_polling import ACTIVE_MS, KEPT_MS, PAUSE_MS, BusyPolling
+from raft_engine.runtime.busy_polling import ACTIVE_MS, PAUSE_MS, YIELD_MS_MAX, BusyPolling
 
 POLL_US = 125
 ROUND_MS = 1000 * 2**-16
@@ -92,7 +92,7 @@ def test_an_event_that_waits_is_handled_before_others_get_the_processor(turns, m
 
 def test_beside_a_busy_process_the_loop_sleeps_and_polls_again_later(polling, turns, monkeypatch):
     def let_through() -> None:
-        turns.now += KEPT_MS
+        turns.now += YIELD_MS_MAX
 
     monkeypatch.setattr(busy_polling.os, "sched_yield", let_through)
     polling.step(turns.now, appended=1, writers=1)

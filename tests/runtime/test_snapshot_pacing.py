@@ -33,7 +33,7 @@ def sizes(pace: Pace, clock: Clock, answered_after: list[float]) -> list[int]:
     """Send a chunk for each answer, and return the sizes of those that followed."""
     found = []
     for seconds in answered_after:
-        pace.in_time(1, lambda: None)
+        pace.send_when_due(1, lambda: None)
         clock.now += seconds
         found.append(pace.next_chunk_bytes())
     return found
@@ -42,7 +42,7 @@ def sizes(pace: Pace, clock: Clock, answered_after: list[float]) -> list[int]:
 async def test_without_a_limit_everything_is_sent_at_once():
     pace, sent = Pace(Config()), []
     for number in range(3):
-        pace.in_time(10**9, lambda number=number: sent.append(number))
+        pace.send_when_due(10**9, lambda number=number: sent.append(number))
     assert [0, 1, 2] == sent
 
 
@@ -50,7 +50,7 @@ def test_several_large_chunks_are_in_flight_only_on_a_quick_and_idle_node(clock,
     def window(after_s: float, factor: float = 0.0, **settings) -> int:
         monkeypatch.setattr(pace_module, "DEMAND", SimpleNamespace(factor=factor))
         pace = Pace(Config(**settings))
-        pace.in_time(1, lambda: None)
+        pace.send_when_due(1, lambda: None)
         clock.now += after_s
         return pace.next_window()[1]
 
@@ -80,8 +80,8 @@ def test_a_setting_below_the_smallest_chunk_counts(clock):
 async def test_with_a_limit_the_next_chunk_waits_until_the_one_before_has_had_its_time(clock, monkeypatch):
     pace, sent, waiting = Pace(Config(snapshot_send_bytes_per_s=1000)), [], []
     monkeypatch.setattr(asyncio.get_running_loop(), "call_later", lambda delay_s, send: waiting.append((delay_s, send)))
-    pace.in_time(10, lambda: sent.append("first"))
-    pace.in_time(10, lambda: sent.append("second"))
+    pace.send_when_due(10, lambda: sent.append("first"))
+    pace.send_when_due(10, lambda: sent.append("second"))
     assert ["first"] == sent
     ((delay_s, send),) = waiting
     assert pytest.approx(0.010) == delay_s

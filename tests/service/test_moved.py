@@ -11,7 +11,7 @@ import pytest
 from raft_engine import Member
 from raft_engine.__main__ import main
 from raft_engine.errors import Stopped
-from raft_engine.lifecycle.moved_members import write_down
+from raft_engine.lifecycle.moved_members import commit_new_addresses
 from raft_engine.storage.directory.address_file import NAME
 from raft_engine.types.metrics import ReplicationState
 from tests.polling import until
@@ -45,7 +45,7 @@ async def test_address_is_kept_until_it_has_replaced_an_uncommitted_one():
     seen.committed_membership.membership.nodes, seen.membership.membership.nodes = right, wrong
     raft = Mock(metrics=lambda: seen, change_membership=AsyncMock(), wait_change=AsyncMock(side_effect=Stopped("ended")))
     with pytest.raises(Stopped):
-        await write_down(raft, right)
+        await commit_new_addresses(raft, right)
     raft.change_membership.assert_awaited_once_with(set_addresses=right)
 
 

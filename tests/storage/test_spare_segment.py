@@ -73,7 +73,7 @@ def test_a_nearly_full_disk_gets_no_file_before_it_is_needed(tmp_path, files):
     files.free_bytes = lambda _: SIZE + 1
     spare = SpareSegment(tmp_path, SIZE, files)
     spare.prepare()
-    spare._wait()
+    spare._hurry_and_join()
     assert files.seen == []
     files.close(spare.take(tmp_path / "segment", b"header"))
     assert (tmp_path / "segment").stat().st_size == SIZE

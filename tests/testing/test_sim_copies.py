@@ -62,11 +62,11 @@ def test_the_original_goes_on_after_a_copy_that_never_took_part(simulation, foll
     simulation.stop(other)
     image = simulation.copies._copied(follower)
     simulation.copies._put_in_place(follower, image)
-    original = follower.previous_disk
+    original = follower.original_until_confirmed
     simulation.boot(follower)
     go_on(simulation, 1000)
     assert follower.takes_no_part
-    simulation.copies.put_original_back(follower, image, original, simulation.chaos.dice(1))
+    simulation.copies.return_to_original(follower, image, original, simulation.chaos.dice(1))
     go_on(simulation, 2000)
     assert (False, 0) == (follower.takes_no_part, simulation.counters.get("fenced", 0))
     assert simulation.leader().engine.state.connected == {follower.me}
@@ -75,11 +75,11 @@ def test_the_original_goes_on_after_a_copy_that_never_took_part(simulation, foll
 def test_the_original_is_the_older_one_once_its_copy_has_taken_part(simulation, follower):
     image = simulation.copies._copied(follower)
     simulation.copies._put_in_place(follower, image)
-    original = follower.previous_disk
+    original = follower.original_until_confirmed
     simulation.boot(follower)
     go_on(simulation, 1000)
     assert not follower.takes_no_part
-    simulation.copies.put_original_back(follower, image, original, simulation.chaos.dice(1))
+    simulation.copies.return_to_original(follower, image, original, simulation.chaos.dice(1))
     go_on(simulation, 401)
     assert follower.is_outdated
     go_on(simulation, 3000)

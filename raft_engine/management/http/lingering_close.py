@@ -17,13 +17,17 @@ LINGER_S: Final = 5.0
 
 
 class LingeringTransport(asyncio.Transport):
-    """A client's socket. The function `is_sending` returns whether more of a request may follow,
-    and the function `now` returns the time of the event loop.
+    """A client's socket, whose `close` waits (*lingers*) while the client is still sending.
+
+    Args:
+        is_sending: Returns whether more of a request may follow.
+        now: Returns the time of the event loop.
     """
 
     def __init__(self, socket: asyncio.Transport, is_sending: Callable[[], bool], now: Callable[[], float]) -> None:
         super().__init__()
         self.lingers_since = math.inf
+        """When `close` began to wait. Until then it is infinity, so that no time limit can pass."""
         self._socket = socket
         self._is_sending = is_sending
         self._now = now
@@ -54,7 +58,7 @@ class LingeringTransport(asyncio.Transport):
         """Drop the reference to the closed connection. The reference forms a cycle, and the garbage
         collector hardly ever runs in a node.
         """
-        self._is_sending = _is_over
+        self._is_sending = _never_sending
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not self.is_lingering:
@@ -71,5 +75,5 @@ class LingeringTransport(asyncio.Transport):
         self._socket.resume_reading()
 
 
-def _is_over() -> bool:
+def _never_sending() -> bool:
     return False

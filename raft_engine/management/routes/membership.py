@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from raft_engine.api.raft import Raft
 
 _ID_MAX: Final = 2**63 - 1
-_CHANGES: Final = (
+_CODES_OF_A_CHANGE: Final = (
     "change_in_progress",
     "transfer_in_progress",
     "no_quorum",
@@ -40,7 +40,7 @@ routes: Final = Routes()
     "POST /v1/membership/learners",
     Role.ADMIN,
     "Add a learner, which replicates everything and does not vote. Leader only.",
-    codes=("member_unreachable", "prepared_for_another", "already_initialized", "another_life", *_CHANGES),
+    codes=("member_unreachable", "prepared_for_another", "already_initialized", "another_life", *_CODES_OF_A_CHANGE),
 )
 async def add_learner(call: Call, body: schema.LearnerRequest) -> Reply:
     check_address(str(body.id), body.raft, body.management)
@@ -88,7 +88,7 @@ def _check_not_a_lost_voter(call: Call, peer: PeerId) -> None:
     "POST /v1/membership/voters",
     Role.ADMIN,
     "Change the voters by joint consensus; every new voter must already be a learner. Leader only.",
-    codes=("learner_not_found", "target_lagging", "empty_membership", *_CHANGES),
+    codes=("learner_not_found", "target_lagging", "empty_membership", *_CODES_OF_A_CHANGE),
 )
 async def change_voters(call: Call, body: schema.VotersRequest) -> Reply:
     if body.voters is None and not body.add and not body.remove:
@@ -101,18 +101,18 @@ async def change_voters(call: Call, body: schema.VotersRequest) -> Reply:
         wait_s=call.wait_s,
         expect=call.expect,
     )
-    asked: dict[str, object] = {"retain": body.retain}
+    requested: dict[str, object] = {"retain": body.retain}
     if body.voters is not None:
-        asked["voters"] = sorted(set(body.voters))
-    asked |= {name: sorted(set(ids)) for name, ids in (("add", body.add), ("remove", body.remove)) if ids}
-    return acted(call, "change_voters", asked, outcome)
+        requested["voters"] = sorted(set(body.voters))
+    requested |= {name: sorted(set(ids)) for name, ids in (("add", body.add), ("remove", body.remove)) if ids}
+    return acted(call, "change_voters", requested, outcome)
 
 
 @routes.action(
     "POST /v1/membership/addresses",
     Role.ADMIN,
     "Change the addresses of a voter or a learner. Leader only.",
-    codes=_CHANGES,
+    codes=_CODES_OF_A_CHANGE,
 )
 async def set_address(call: Call, body: schema.AddressRequest) -> Reply:
     node_id = NodeId(body.id)
@@ -127,9 +127,10 @@ async def set_address(call: Call, body: schema.AddressRequest) -> Reply:
     "DELETE /v1/membership/{id}",
     Role.ADMIN,
     "Remove a voter or a learner. Leader only.",
-    codes=("empty_membership", *_CHANGES),
+    codes=("empty_membership", *_CODES_OF_A_CHANGE),
 )
 async def remove_member(call: Call) -> Reply:
+    # The id is an integer already. It is parsed again only for the check of its range.
     node_id = NodeId(parse_count(b"%d" % call.path["id"], "id", 1, _ID_MAX))
     outcome = await call.context.raft().change_membership(remove_members=[node_id], wait_s=call.wait_s, expect=call.expect)
     return acted(call, "remove_member", {"id": node_id}, outcome)

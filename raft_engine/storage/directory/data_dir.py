@@ -14,7 +14,16 @@ The names in parentheses are the modules that own the files.
 The hard state is created before the identity, so an identity without a hard state has lost its
 vote. `log_created` is set before the first segment is created, so a log that is missing although
 `log_created` is set has been lost. In both cases the directory is refused: the node must not
-continue without its votes and acknowledged entries.
+continue without its votes and acknowledged entries. The one exception to this order is the cluster's
+first entry, which can be written again: `ensure_first_entry` sets `log_created` after that entry is durable.
+
+Each start of a node is a *boot*, with a number and a random name. The identity stores the latest boots,
+so that peers can recognise an older copy of the directory. Opening the directory counts the boot, and
+`name_boot` adds its name.
+
+A start recognises a copy by the creation time of the file `hard_state`, which then differs from the time
+in the identity. A node on a copy takes no part in Raft until the copy is confirmed.
+
 Source: docs/rejoin.md; Raft paper figure 2.
 """
 
@@ -32,9 +41,11 @@ import msgspec
 from raft_engine.common.deployment import command_line
 from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.storage.directory.private_directory import prepare_directory
-from raft_engine.storage.directory.replacement import bring_back, finish_replacement, is_replaced
+from raft_engine.storage.directory.replacement import bring_back as undo_replacement
+from raft_engine.storage.directory.replacement import finish_replacement, is_replaced
 from raft_engine.storage.directory.spare_point import read_spare_point, write_spare_point
-from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, restore, wipe
+from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, wipe
+from raft_engine.storage.directory.wipe import restore as undo_wipe
 from raft_engine.storage.files import NO_SPACE, Files, disk_errors
 from raft_engine.storage.generations import claim_log
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
@@ -117,8 +128,8 @@ class DataDir:
             open_stores: With False, the caller opens the stores later. A node whose log is damaged
                 can then still be wiped.
             starts: Whether the node is going to run; see `open_or_create`.
-            may_be_full: Open an existing directory even if its disk has no space to count this start.
-                `name_boot` then counts the start, so it must succeed before an engine runs.
+            may_be_full: Open an existing directory even if its disk has no space to store the new `boot_count`.
+                `name_boot` then stores it, so it must succeed before an engine runs.
 
         Raises:
             DirectoryLocked: Another process has the directory open.
@@ -133,14 +144,14 @@ class DataDir:
         self._prepare_ahead = prepare_ahead
         self.snapshots_to_keep = snapshots_to_keep
         """The number of snapshots to keep. The value is read each time the stores are opened."""
-        self._starts = starts
+        self._will_run = starts
         # The writer of the log marks the log as created, and other threads change the rest of the
         # identity.
         self._identity_lock = threading.Lock()
         self._is_appending_first = False
         """Whether `ensure_first_entry` is writing. It marks the log as created only after the entry is durable."""
-        self._is_start_counted = True
-        """False while a full disk has kept this start out of the stored `boot_count`."""
+        self._is_boot_counted = True
+        """False while a full disk has kept this boot out of the stored `boot_count`."""
         self._log: SegmentLog | None = None
         self._snapshots: SnapshotFiles | None = None
         with disk_errors("opening the data directory", path), ExitStack() as undo:
@@ -159,17 +170,17 @@ class DataDir:
         """Read or create the identity.
 
         With `may_be_full`, a full disk is no error if an identity is already stored. That identity is
-        then used, and `name_boot` counts this start later.
+        then used, and `name_boot` counts this boot later.
         """
         try:
-            return open_or_create(self.path, cluster, node_id, self._files, starts=self._starts)
+            return open_or_create(self.path, cluster, node_id, self._files, starts=self._will_run)
         except OSError as error:
             if not may_be_full or error.errno not in NO_SPACE:
                 raise
             stored = load_identity(self.path, self._files)
             if stored is None:
                 raise
-        self._is_start_counted = False
+        self._is_boot_counted = False
         return as_running(stored, self.path, self._files)
 
     @property
@@ -203,17 +214,23 @@ class DataDir:
             self._save_identity(identity, log_created=log_created, boot_count=boot_count, **kept)
 
     def name_boot(self, name: str) -> None:
-        """Store the name of this start durably, before it is reported to peers."""
+        """Store the name of this boot durably, before it is reported to peers.
+
+        If a full disk has kept the boot from being counted when the directory was opened, count it too.
+        """
         with self._identity_lock:
             identity = self._identity
-            count = identity.boot_count if self._is_start_counted else identity.boot_count + 1
+            count = identity.boot_count if self._is_boot_counted else identity.boot_count + 1
+            newest_first = (Boot(count, name), *identity.boots)
             try:
-                self._save_identity(identity, boot_count=count, boots=(Boot(count, name), *identity.boots)[:BOOTS_KEPT])
+                self._save_identity(identity, boot_count=count, boots=newest_first[:BOOTS_KEPT])
             except StorageFailed as error:
-                # Some file systems report a full disk only at the sync. The next attempt writes the whole file anew.
-                error.may_pass |= error.error_name in {"ENOSPC", "EDQUOT"}
+                # Some file systems report a full disk only at the sync, and a failed sync normally rules out a
+                # retry. Here a retry is safe, because it writes the whole file anew.
+                if error.error_name in {"ENOSPC", "EDQUOT"}:
+                    error.may_pass = True
                 raise
-            self._is_start_counted = True
+            self._is_boot_counted = True
 
     def keep_known_boots(
         self,
@@ -221,11 +238,12 @@ class DataDir:
         addresses: Mapping[PeerId, str] | None = None,
         took_part: Mapping[PeerId, Boot] | None = None,
     ) -> None:
-        """Store the latest known start of each peer.
+        """Store the latest known boot of each peer.
 
         Args:
-            addresses: Where each peer was last reached. Its next start is verified at that address.
-            took_part: For each peer that runs on an unconfirmed copy, its last start that participated.
+            addresses: Where each peer was last reached. Its next boot is verified at that address.
+            took_part: A peer on a copied directory takes no part in Raft until the copy is confirmed. For each
+                such peer, this is the last boot in which it did take part.
         """
         addresses = addresses or {}
         took_part = took_part or {}
@@ -262,20 +280,27 @@ class DataDir:
                 self._save_identity(self._identity, replaces=together)
 
     def confirm_copy(self) -> None:
-        """Store durably that this copy is confirmed. The copy's hard state must already be complete."""
+        """Store durably that the cluster has confirmed the copy on which this node is running.
+
+        The copy's hard state must already be complete.
+        """
         with self._identity_lock:
             self._save_identity(self._identity, copied=Copied.NO)
 
     def accept_copy(self) -> None:
-        """Let the next start use this copy as the node's directory, because the operator has
-        confirmed that this copy is the newest.
+        """Store durably that an operator vouches for this copy of a stopped node as the newest one.
+
+        The creation time of the copy's hard state is stored too, so the next start sees no copy.
         """
         created_at = self._files.created_at(self.path / HARD_STATE_NAME)
         with self._identity_lock:
             self._save_identity(self._identity, copied=Copied.NO, hard_state_created_at=created_at)
 
     def end_in_order(self) -> None:
-        """Store durably that this run has ended cleanly, so that the directory may be moved."""
+        """Store durably that this run has ended cleanly, so that the directory may be moved.
+
+        The creation time of the hard state is stored too, so that a start can tell whether it was moved.
+        """
         created_at = self._files.created_at(self.path / HARD_STATE_NAME)
         with self._identity_lock:
             self._save_identity(self._identity, ended_in_order=True, hard_state_created_at=created_at)
@@ -412,16 +437,17 @@ class DataDir:
                 since.
         """
         self.close_stores()
-        if not is_replaced(self.path / name, self._files):
-            return restore(self.path, name, self._files)
-        if self._starts:
+        is_from_wipe = not is_replaced(self.path / name, self._files)
+        if is_from_wipe:
+            return undo_wipe(self.path, name, self._files)
+        if self._will_run:
             raise StorageError(
                 f"{name} holds the data of this node from before it joined another cluster",
                 path=str(self.path),
                 hint=f"stop the process, then {command_line('raft-engine restore --config node.toml --retired', name)}",
             )
-        aside, self._identity = bring_back(self.path, name, self._files)
-        return aside
+        moved_to, self._identity = undo_replacement(self.path, name, self._files)
+        return moved_to
 
     def stored_hard_state(self) -> HardState:
         """Return the hard state on disk, also while the stores are closed.
@@ -495,6 +521,7 @@ class DataDir:
         self._identity = changed
 
     def _note_first_segment(self) -> None:
+        """Mark the log as created, unless `ensure_first_entry` will do so after its sync."""
         if not self._is_appending_first:
             self.mark_log_created()
 

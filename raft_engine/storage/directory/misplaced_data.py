@@ -2,11 +2,14 @@
 
 A path may lead to an empty directory without an error: after a link was changed by a release, if a
 volume is not mounted, or if a name is misspelt. The node must not form a new cluster then. Each
-case can be detected without a record:
+case can be detected without any stored state:
 
     link changed    the same path below a sibling of the directory that the link leads to
     not mounted     a line in /etc/fstab whose mount point is on the path, and nothing is mounted there
     misspelt        another directory of the same node beside the empty one, except in a place like /tmp
+
+For example, a release changes the link `current` from `releases/1` to `releases/2`. Then `current/data`
+is empty, and the data is found in `releases/1/data`.
 
 No file is written.
 """
@@ -147,7 +150,8 @@ def _kernel_lists_mount_at(mount_point: Path) -> bool:
     except OSError:
         return False
     for line in filter(None, lines):
-        # The directory that is mounted is given as a path within its own file system.
+        # The directory that is mounted is given as a path within its own file system, so only the ends can be
+        # compared. Mounted on itself, `/var/lib/x` appears as `/lib/x` if `/var` is a file system of its own.
         mounted_directory, listed_point = line.split(" ")[3:5]
         is_mounted_on_itself = listed_point.endswith(mounted_directory)
         if listed_point == wanted_point and not is_mounted_on_itself:

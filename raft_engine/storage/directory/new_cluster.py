@@ -140,14 +140,15 @@ def _save_hard_state(incoming: Path, value: HardState, files: Files) -> None:
 
 
 def _build_snapshot(
-    incoming: Path, base: LogId, membership: StoredMembership, source: Source, files: Files, build: Build | None
+    incoming: Path, base: LogId, membership: StoredMembership, source: Source, files: Files, build_files: Build | None
 ) -> None:
+    """Store the first state: as the state machine's files and a point if `build_files` is given, or else as a full snapshot."""
     scratch = incoming / _SCRATCH_NAME
     files.mkdir(scratch)
     with closing(SnapshotFiles(incoming, files=files)) as snapshots:
-        if build is not None:
+        if build_files is not None:
             files.mkdir(incoming / STATE_MACHINE_DIRECTORY)
-            size_bytes = build(incoming / STATE_MACHINE_DIRECTORY, source(scratch), base, files)
+            size_bytes = build_files(incoming / STATE_MACHINE_DIRECTORY, source(scratch), base, files)
             snapshots.save_point(base, membership, size_bytes)
         else:
             meta = snapshots.build(base, membership, source(scratch))

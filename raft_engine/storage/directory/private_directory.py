@@ -20,14 +20,15 @@ from raft_engine.errors import WrongDirectory
 from raft_engine.storage.directory.audit_file import is_audit_file
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
-from raft_engine.storage.identity import FILE_NAME, LOCK_NAME
+from raft_engine.storage.identity import FILE_NAME as IDENTITY_NAME
+from raft_engine.storage.identity import LOCK_NAME
 
 _GROUP_AND_OTHER_BITS: Final = 0o077
-_FIRST_START_FILES: Final = {LOCK_NAME, HARD_STATE_NAME, f"{HARD_STATE_NAME}.tmp", f"{FILE_NAME}.tmp"}
+_FIRST_START_FILES: Final = {LOCK_NAME, HARD_STATE_NAME, f"{HARD_STATE_NAME}.tmp", f"{IDENTITY_NAME}.tmp"}
 """Files left by an interrupted first start, before there is an identity."""
 _NOT_MADE_BY_US: Final = {errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL, errno.ENOTSUP}
-"""The errors from a parent directory that the node cannot have created, because that directory is
-unreadable or its file system is read-only.
+"""The errors from syncing a directory that is unreadable, or whose file system is read-only. The node cannot
+have created such a directory, so it needs no sync.
 """
 _logger = logging.getLogger("raft_engine.storage")
 
@@ -42,7 +43,7 @@ def prepare_directory(directory: Path, files: Files) -> None:
     if not files.exists(directory):
         files.make_parents(directory)
         files.mkdir(directory)
-    if not files.exists(directory / FILE_NAME):
+    if not files.exists(directory / IDENTITY_NAME):
         _make_name_durable(directory, files)
     mode = check_private(directory, files)
     if mode & _GROUP_AND_OTHER_BITS:
@@ -78,7 +79,7 @@ def check_private(directory: Path, files: Files) -> int:
             "use a new directory inside it",
         )
     names = {name for name in files.names(directory) if not is_audit_file(name)} - {"lost+found"}
-    is_ours = files.exists(directory / FILE_NAME) or names <= _FIRST_START_FILES
+    is_ours = files.exists(directory / IDENTITY_NAME) or names <= _FIRST_START_FILES
     if mode & _GROUP_AND_OTHER_BITS and not is_ours:
         raise _open_to_others(directory, mode)
     return stat.S_IMODE(mode)

@@ -45,18 +45,22 @@ REPLACEMENT_NAME: Final = "replacement.json"
 UPLOAD_NAME: Final = "upload.tmp"
 """The file name of a backup that is being uploaded. The file is of no use after the process has ended."""
 REPLACED_NAME: Final = "replaced.json"
-PARTS: Final = (IDENTITY_NAME, HARD_STATE_NAME, *RETIRED_PARTS, *PLAN_NAMES, CONTACT_NAME)
-"""All files of a node. The identity is moved first and restored last, so that no program starts
-with incomplete data."""
+NODE_FILES: Final = (IDENTITY_NAME, HARD_STATE_NAME, *RETIRED_PARTS, *PLAN_NAMES, CONTACT_NAME)
+"""All files of a node. The old identity is moved away first, and the new one is moved into place last,
+so that no program starts with incomplete data."""
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """The note stored beside retired data. It names the incarnation that replaced the data, and the
-    entry at which the new log began. `why` is an explanation for people.
+    """The note stored beside retired data.
+
+    Attributes:
+        incarnation: The incarnation that replaced the data.
+        last_at_replacement: The last entry that the new log had when it replaced the old data.
+        why: An explanation for people.
     """
 
     incarnation: Incarnation
-    begins: LogId
+    last_at_replacement: LogId = msgspec.field(name="begins")
     why: str
 
 
@@ -64,16 +68,20 @@ class _Plan(msgspec.Struct, frozen=True):
     """The plan of a replacement.
 
     Attributes:
-        comes: The directory with the new data.
-        goes: The directory for the old data, or "" if there was no old data.
-        parts: The files and directories in `comes` that are moved into place.
+        new_directory: The name of the directory with the new data.
+        old_directory: The name of the directory for the old data, or "" if there was no old data.
+        parts: The files and directories in `new_directory` that are moved into place.
         replaced: The note to store beside the old data.
     """
 
-    comes: str
-    goes: str
+    new_directory: str = msgspec.field(name="comes")
+    old_directory: str = msgspec.field(name="goes")
     parts: tuple[str, ...]
     replaced: Replaced
+
+    @property
+    def has_old_data(self) -> bool:
+        return self.old_directory != ""
 
 
 def is_replaced(directory: Path, files: Files) -> bool:
@@ -104,11 +112,11 @@ def begin_incoming(path: Path, files: Files) -> Path:
     return incoming
 
 
-def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) -> str:
-    """Replace everything in a locked data directory with the content of `comes`, durably.
+def replace_data(path: Path, new_directory: str, last_at_replacement: LogId, why: str, files: Files) -> str:
+    """Replace everything in a locked data directory with the content of `new_directory`, durably.
 
     Args:
-        begins: The last entry of the new log.
+        last_at_replacement: The last entry that the new log has.
 
     Returns:
         The name of the directory with the old data, or "" if there was no old data.
@@ -117,15 +125,15 @@ def replace_data(path: Path, comes: str, begins: LogId, why: str, files: Files) 
         StorageError: The data cannot be read or used.
         OSError: A system call failed.
     """
-    identity = load_identity(path / comes, files)
+    identity = load_identity(path / new_directory, files)
     assert identity is not None, "what takes the place of a node is one"
-    has_old_data = any(files.exists(path / part) for part in PARTS)
-    goes = new_name(path, files) if has_old_data else ""
-    parts = tuple(part for part in PARTS if files.exists(path / comes / part))
-    plan = _Plan(comes, goes, parts, Replaced(identity.incarnation, begins, why))
+    has_old_data = any(files.exists(path / part) for part in NODE_FILES)
+    old_directory = new_name(path, files) if has_old_data else ""
+    parts = tuple(part for part in NODE_FILES if files.exists(path / new_directory / part))
+    plan = _Plan(new_directory, old_directory, parts, Replaced(identity.incarnation, last_at_replacement, why))
     files.replace(path / REPLACEMENT_NAME, msgspec.json.encode(plan))
     _finish(path, plan, files)
-    return goes
+    return old_directory
 
 
 def finish_replacement(path: Path, files: Files) -> None:
@@ -181,12 +189,10 @@ def remove_tree(path: Path, files: Files) -> None:
 
 def _finish(path: Path, plan: _Plan, files: Files) -> None:
     """Carry out a stored plan. Each step skips what is done, and the plan is removed last, so a crash may come anywhere."""
-    new_data = path / plan.comes
-    old_data = path / plan.goes
-    if plan.goes:
-        make_directory(old_data, files)
-        if not files.exists(old_data / REPLACED_NAME):
-            files.replace(old_data / REPLACED_NAME, msgspec.json.encode(plan.replaced))
+    new_data = path / plan.new_directory
+    old_data = path / plan.old_directory  # without old data this is `path`, which is then merely synced
+    if plan.has_old_data:
+        _prepare_old_directory(old_data, plan.replaced, files)
     _move_old(path, plan, files)
     sync_directories(files, old_data, path)  # a name is only reused after its removal is durable
     _move_into_place(path, new_data, files)
@@ -195,9 +201,16 @@ def _finish(path: Path, plan: _Plan, files: Files) -> None:
     files.fsync_dir(path)
 
 
+def _prepare_old_directory(old_data: Path, note: Replaced, files: Files) -> None:
+    """Create the directory for the old data and store the note in it, unless that is done already."""
+    make_directory(old_data, files)
+    if not files.exists(old_data / REPLACED_NAME):
+        files.replace(old_data / REPLACED_NAME, msgspec.json.encode(note))
+
+
 def _move_into_place(path: Path, new_data: Path, files: Files) -> None:
     """Move a node's files from `new_data` to `path`, and remove `new_data` if that leaves it empty."""
-    for part in reversed(PARTS):  # the identity comes last
+    for part in reversed(NODE_FILES):  # the identity comes last
         if files.exists(new_data / part):
             files.rename(new_data / part, path / part)
     sync_directories(files, new_data, path)
@@ -210,18 +223,21 @@ def _move_old(path: Path, plan: _Plan, files: Files) -> None:
     """Move the old files away, and leave the new files that were moved into place before a crash.
 
     Raises:
-        Damaged: A file is neither new nor old, because the plan has no old data or that file was moved already.
+        Damaged: A file has appeared since the plan was stored, so there is no place to move it to.
     """
-    for part in PARTS:
+    new_data = path / plan.new_directory
+    for part in NODE_FILES:
         if not files.exists(path / part):
             continue
-        was_moved_into_place = part in plan.parts and not files.exists(path / plan.comes / part)
+        was_moved_into_place = part in plan.parts and not files.exists(new_data / part)
         if was_moved_into_place:
             continue
-        if not plan.goes or files.exists(path / plan.goes / part):
+        destination = path / plan.old_directory / part
+        is_old_file = plan.has_old_data and not files.exists(destination)
+        if not is_old_file:
             message = f"{part} appeared in the directory while the data of this node was being replaced"
             raise Damaged(message, path=str(path), hint="move it away")
-        files.rename(path / part, path / plan.goes / part)
+        files.rename(path / part, destination)
 
 
 def decode_replacement(data: bytes, path: str) -> _Plan:
@@ -232,9 +248,9 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
     """
     with decoding("the plan", path=path):
         plan = msgspec.json.decode(data, type=_Plan)
-    directories = [plan.comes, plan.goes] if plan.goes else [plan.comes]
-    are_directories_valid = all(is_name(name) and name not in PARTS for name in directories)
-    are_parts_valid = all(part in PARTS for part in plan.parts)
+    directories = [plan.new_directory, plan.old_directory] if plan.has_old_data else [plan.new_directory]
+    are_directories_valid = all(is_name(name) and name not in NODE_FILES for name in directories)
+    are_parts_valid = all(part in NODE_FILES for part in plan.parts)
     if not (are_directories_valid and are_parts_valid):
         raise Damaged(f"the replacement plan names an unexpected file: {[*directories, *plan.parts]}", path=path)
     return plan
@@ -260,7 +276,7 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
             path=str(path),
             hint=f"that is {directly_replaced}" if directly_replaced else "",
         )
-    written = _written_since(path, replaced.begins, files)
+    written = _written_since(path, replaced.last_at_replacement, files)
     if written:
         raise WouldLose(
             f"{written} was written since the current data replaced {name}: it would be lost",
@@ -287,16 +303,17 @@ def _read_replaced(directory: Path, files: Files) -> Replaced:
         return msgspec.json.decode(files.read_whole(file), type=Replaced)
 
 
-def _written_since(path: Path, begins: LogId, files: Files) -> str:
-    """Return a description of what clients may have written after the entry `begins`, or "" if they
+def _written_since(path: Path, after: LogId, files: Files) -> str:
+    """Return a description of what clients may have written since the entry `after`, or "" if they
     wrote nothing.
 
     A snapshot alone proves no write, because it may cover only entries that the node wrote for itself.
-    So it counts only if it covers entries that the log no longer holds, and that cannot be checked.
+    But entries that the log no longer holds cannot be examined. So a snapshot that reaches beyond the
+    examined entries counts as a possible write.
     """
-    checked_upto = begins.index  # up to here, the log has no gap and no client's write
+    checked_upto = after.index  # up to here, the log has no gap and no client's write
     if files.exists(path / LOG_DIRECTORY / MARKS_NAME):
-        for entry in entries_in(path, LogIndex(begins.index + 1), files=files):
+        for entry in entries_in(path, LogIndex(after.index + 1), files=files):
             if entry.kind == EntryKind.NORMAL:
                 return f"entry {entry.log_id}"
             if entry.index == checked_upto + 1:

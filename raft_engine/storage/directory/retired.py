@@ -4,7 +4,8 @@ A directory may be deleted only if the cluster is known to hold all of its write
 
 - The cluster holds every write that a wipe has retired, because the wipe followed a barrier (see `wipe`).
 - It holds every write of an earlier incarnation, because a quorum of the other nodes has admitted the
-  present incarnation.
+  present incarnation. This is not relied on if a newer directory belongs to another cluster, or may do
+  so, because the node may then have left the cluster in between.
 - It may lack writes to an earlier cluster, because it may have taken over only a part of that data, or
   none of it.
 
@@ -28,6 +29,7 @@ from raft_engine.storage.log_reading import last_log_id
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
 _ONLY_COPY: Final = "it may be the only copy of writes to an earlier cluster"
+_NO_NOTE: Final = "the reason for retiring it is not recorded"
 
 
 class Retired(NamedTuple):
@@ -41,20 +43,32 @@ class Retired(NamedTuple):
     kept: str | None
 
 
+class _Cluster(NamedTuple):
+    """The cluster to which some retired data belongs.
+
+    Attributes:
+        is_present: Whether it is the node's present cluster.
+        taken_over: For an earlier cluster, the last entry that the present cluster has taken over from it.
+            This is `BEFORE_LOG` if nothing is known to be taken over.
+    """
+
+    is_present: bool
+    taken_over: LogId = BEFORE_LOG
+
+
 class _Verdict(NamedTuple):
     """What a replaced directory shows about itself and about the older directories.
 
     Attributes:
         may_be_only_copy: Whether the directory may hold writes that the present cluster lacks.
-        taken_over: The last entry that was taken over from the earlier cluster to which the next older
-            wipes belong, or None if they belong to the present cluster.
+        cluster: The cluster to which the wipes just before this directory belong.
     """
 
     may_be_only_copy: bool
-    taken_over: LogId | None
+    cluster: _Cluster
 
 
-def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> list[Retired]:
+def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> list[Retired]:
     """Return the retired data in a data directory, oldest first.
 
     A directory is either *replaced*, which means that it is a whole former data directory, or holds the
@@ -62,32 +76,50 @@ def list_retired(path: Path, continues: Mapping[str, LogId], files: Files) -> li
     directory, or to the present cluster if there is none. So the directories are judged newest first.
 
     Args:
-        continues: The last entry that the node's cluster has taken over from each earlier cluster.
+        taken_over_by_cluster: The last entry that the node's cluster has taken over from each earlier
+            cluster, by the id of that cluster.
 
     Raises:
         StorageFailed: The disk failed.
     """
     with disk_errors("listing retired data", path):
         listed: list[Retired] = []
-        taken_over: LogId | None = None  # None until the loop reaches an earlier cluster
+        cluster = _Cluster(is_present=True)
         for directory in _newest_first(path, files):
             reason = why_replaced(directory, files) or ""
             if is_replaced(directory, files):
-                verdict = _judge_replaced(directory, path, continues, taken_over, files)
-                taken_over = verdict.taken_over
-                kept = _ONLY_COPY if verdict.may_be_only_copy else None
+                verdict = _judge_replaced(directory, path, taken_over_by_cluster, cluster, files)
+                cluster = verdict.cluster
+                why_kept = _ONLY_COPY if verdict.may_be_only_copy else None
             elif (wipe := read_note(directory, files)) is None:
-                kept = "the reason for retiring it is not recorded"
-            elif taken_over is None or wipe.recovery.until <= taken_over:
-                reason, kept = wipe.recovery.reason, None
+                why_kept = _NO_NOTE
+            elif _present_cluster_holds(cluster, wipe.recovery.until):
+                reason = wipe.recovery.reason
+                why_kept = None
             else:
-                reason, kept = wipe.recovery.reason, _ONLY_COPY
-                # The newer, replaced directories must stay too. They are the only evidence that this
-                # directory belongs to an earlier cluster, so without them it would look removable.
-                listed = [_kept_if_replaced(path, newer, files) for newer in listed]
-            size_bytes = sum(file.lstat().st_size for file in directory.rglob("*"))
-            listed.append(Retired(directory.name, size_bytes, reason, kept))
+                reason = wipe.recovery.reason
+                why_kept = _ONLY_COPY
+                listed = _with_replaced_kept(path, listed, files)
+            listed.append(Retired(directory.name, _size_bytes(directory), reason, why_kept))
     return listed[::-1]
+
+
+def _present_cluster_holds(cluster: _Cluster, upto: LogId) -> bool:
+    """Return whether the present cluster holds what `cluster` has written up to the entry `upto`."""
+    return cluster.is_present or upto <= cluster.taken_over
+
+
+def _with_replaced_kept(path: Path, newer: list[Retired], files: Files) -> list[Retired]:
+    """Return `newer` with every replaced directory marked as kept, for the sake of an older wipe that is kept.
+
+    Those directories are the only evidence that the wipe belongs to an earlier cluster. Without them, it
+    would look removable.
+    """
+    return [retired._replace(kept=_ONLY_COPY) if is_replaced(path / retired.name, files) else retired for retired in newer]
+
+
+def _size_bytes(directory: Path) -> int:
+    return sum(file.lstat().st_size for file in directory.rglob("*"))
 
 
 def _newest_first(path: Path, files: Files) -> Iterator[Path]:
@@ -100,16 +132,16 @@ def _newest_first(path: Path, files: Files) -> Iterator[Path]:
 
 
 def _judge_replaced(
-    directory: Path, path: Path, continues: Mapping[str, LogId], taken_over: LogId | None, files: Files
+    directory: Path, path: Path, taken_over_by_cluster: Mapping[str, LogId], newer_cluster: _Cluster, files: Files
 ) -> _Verdict:
-    """Judge a replaced directory. `taken_over` comes from the verdict on the next newer one, if there is one."""
-    if not _is_of_present_cluster(directory, path, files):
-        return _judge_earlier_cluster(directory, continues, files)
-    has_newer_data_of_other_cluster = taken_over is not None
-    return _Verdict(may_be_only_copy=has_newer_data_of_other_cluster, taken_over=taken_over)
+    """Judge a replaced directory. `newer_cluster` is the cluster of the data that was retired after it."""
+    if not _is_earlier_incarnation(directory, path, files):
+        return _judge_earlier_cluster(directory, taken_over_by_cluster, files)
+    may_have_left_cluster = not newer_cluster.is_present
+    return _Verdict(may_be_only_copy=may_have_left_cluster, cluster=newer_cluster)
 
 
-def _judge_earlier_cluster(directory: Path, continues: Mapping[str, LogId], files: Files) -> _Verdict:
+def _judge_earlier_cluster(directory: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> _Verdict:
     """Judge a replaced directory by whether its log goes beyond what was taken over from its cluster.
 
     A directory whose identity or log cannot be read may be the only copy.
@@ -118,13 +150,13 @@ def _judge_earlier_cluster(directory: Path, continues: Mapping[str, LogId], file
     with suppress(StorageError, FileNotFoundError):
         identity = load_identity(directory, files)
         if identity is not None:
-            taken_over = continues.get(identity.cluster_id, BEFORE_LOG)
+            taken_over = taken_over_by_cluster.get(identity.cluster_id, BEFORE_LOG)
             has_later_entries = identity.log_created and last_log_id(directory, files) > taken_over
-            return _Verdict(may_be_only_copy=has_later_entries, taken_over=taken_over)
-    return _Verdict(may_be_only_copy=True, taken_over=taken_over)
+            return _Verdict(may_be_only_copy=has_later_entries, cluster=_Cluster(is_present=False, taken_over=taken_over))
+    return _Verdict(may_be_only_copy=True, cluster=_Cluster(is_present=False, taken_over=taken_over))
 
 
-def _is_of_present_cluster(directory: Path, path: Path, files: Files) -> bool:
+def _is_earlier_incarnation(directory: Path, path: Path, files: Files) -> bool:
     """Return whether a replaced directory is an earlier incarnation of the node in the same cluster."""
     with suppress(StorageError, FileNotFoundError):
         old = load_identity(directory, files)
@@ -133,10 +165,6 @@ def _is_of_present_cluster(directory: Path, path: Path, files: Files) -> bool:
             is_same_cluster = old.cluster_id != "" and old.cluster_id == present.cluster_id
             return is_same_cluster and old.incarnation != present.incarnation
     return False
-
-
-def _kept_if_replaced(path: Path, retired: Retired, files: Files) -> Retired:
-    return retired._replace(kept=_ONLY_COPY) if is_replaced(path / retired.name, files) else retired
 
 
 def remove_retired(path: Path, name: str, files: Files) -> None:

@@ -8,12 +8,15 @@ A wipe has these steps, and the next start completes an interrupted wipe:
 1. The plan is stored durably as `wipe.json`.
 2. The recovery marker is stored. From then on the node does not campaign, whatever is left of its log.
 3. Log, snapshots and state machine are moved to `retired-<time>/`, and an empty log begins.
-4. The plan is moved to the retired data as `retired.json`, where an undo finds it.
+4. The plan is moved to the retired data as `retired.json`, where an undo finds it. There it is
+   called the wipe's *note*.
 
 An undo also stores its plan first, as `restore.json`, and is completed in the same way.
 
 Retired data can be restored only for the wipe that the node is recovering from. That data is
 identified by the *generation* of its log, a unique name that a log gets in a wipe or an undo (`generations`).
+Two generations are stored beside the vote (`Generations`): `generation` is that of the current log, and
+`retired` is that of the log that may be restored. In a plan or a note, `retired` is a directory's name instead.
 Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found.
 Described in docs/rejoin.md.
 """
@@ -23,6 +26,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -66,6 +70,14 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId, entry_text
 from raft_engine.types.snapshot import NO_SNAPSHOT
 
 
+class _BeforeWipe(NamedTuple):
+    """What an undo stores beside the vote again."""
+
+    marker: Recovery | None
+    restorable_generation: str
+    """The generation of the log that an earlier wipe retired, or "" if no such log may be restored."""
+
+
 def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | None:
     """Check that a barrier can have been written after the node stopped. Return the last entry
     known to be in the node's log, if any.
@@ -98,7 +110,7 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
         StorageFailed: The disk failed.
     """
     with disk_errors("wiping", path):
-        interrupted = _interrupted_wipe(path, files)
+        interrupted = _load_and_upgrade_wipe_plan(path, files)
         if interrupted is not None:
             return _run_wipe(path, interrupted, recover_until, reason, files)
         finish_interrupted(path, files)  # an undo may have been interrupted instead
@@ -126,15 +138,15 @@ def restore(path: Path, name: str, files: Files) -> str:
         if interrupted is not None and interrupted.retired == name:
             return interrupted.aside  # the requested undo is the one that has just been completed
         _check_holds_a_log(path, name, files)
-        note = _check_may_be_undone(path, name, files)
+        before_wipe = _check_may_be_undone(path, name, files)
         parts = tuple(part for part in PARTS if files.exists(path / name / part))
         plan = Restore(
             retired=name,
             aside=new_name(path, files),
             parts=parts,
-            recovery=note.before,
+            recovery=before_wipe.marker,
             generation=new_generation(files),
-            retired_before=note.retired_before,
+            retired_before=before_wipe.restorable_generation,
         )
         files.replace(path / RESTORE_NAME, msgspec.json.encode(plan))
         _finish_restore(path, plan, files)
@@ -149,7 +161,7 @@ def finish_interrupted(path: Path, files: Files) -> None:
         StorageFailed: The disk failed.
     """
     with disk_errors("finishing an interrupted wipe", path):
-        wipe_plan = _interrupted_wipe(path, files)
+        wipe_plan = _load_and_upgrade_wipe_plan(path, files)
         if wipe_plan is not None:
             _finish_wipe(path, wipe_plan, files)
         restore_plan = load_plan(path / RESTORE_NAME, Restore, files)
@@ -158,36 +170,49 @@ def finish_interrupted(path: Path, files: Files) -> None:
                 restore_plan = msgspec.structs.replace(restore_plan, generation=new_generation(files))
                 files.replace(path / RESTORE_NAME, msgspec.json.encode(restore_plan))
             _finish_restore(path, restore_plan, files)
-        _name_older_wipes(path, files)
+        _add_generations_after_old_wipe(path, files)
 
 
 # --- the steps of a wipe --------------------------------------------------------------------------
 
 
 def _new_wipe(path: Path, files: Files) -> Wipe:
-    """Return the plan of a wipe; the caller sets its barrier.
-
-    The plan says what an undo needs. `retires` is the generation of the log in place, or "" if there is no
-    log of this node to restore. `retired_before` is the generation that may be restored again after the undo.
-    """
+    """Return the plan of a wipe, with all that an undo needs. The caller sets its barrier."""
     hard_state, stored = _read_stored(path, files)
-    retires = ""
-    retired_before = stored.retired
     if files.exists(path / LOG_DIRECTORY):
-        generation = read_generation(path, files)
-        if belongs(generation, stored):
-            retires = generation or new_generation(files)  # a log that was never wiped has no generation yet
-        if stored.retired and generation == stored.retired:
-            # The retired log was moved back by hand, so the two stored generations have changed places.
-            retired_before = stored.generation
+        log_generation = read_generation(path, files)
+        generation_to_retire = _generation_to_retire(log_generation, stored, files)
+        restorable_after_undo = _restorable_after_undo(log_generation, stored)
+    else:
+        generation_to_retire = ""  # there is no log to restore
+        restorable_after_undo = stored.retired
     return Wipe(
         retired=new_name(path, files),
         recovery=hard_state.recovery or Recovery(BEFORE_LOG, ""),
         before=hard_state.recovery,
         generation=new_generation(files),
-        retires=retires,
-        retired_before=retired_before,
+        retires=generation_to_retire,
+        retired_before=restorable_after_undo,
     )
+
+
+def _generation_to_retire(log_generation: str, stored: Generations, files: Files) -> str:
+    """Return the generation under which the log in place may be restored, or "" if it may never be restored."""
+    if not belongs(log_generation, stored):
+        return ""
+    if log_generation:
+        return log_generation
+    return new_generation(files)  # a log that was never wiped has no generation yet
+
+
+def _restorable_after_undo(log_generation: str, stored: Generations) -> str:
+    """Return the generation of the log that may be restored once a wipe of the log in place is undone.
+
+    That is the log that the previous wipe retired, unless an operator has moved it back by hand.
+    It is then the log in place, and the log that it has displaced is the one that may be restored.
+    """
+    was_moved_back = stored.retired != "" and log_generation == stored.retired
+    return stored.generation if was_moved_back else stored.retired
 
 
 def _run_wipe(path: Path, plan: Wipe, recover_until: LogId, reason: str, files: Files) -> str:
@@ -201,29 +226,30 @@ def _run_wipe(path: Path, plan: Wipe, recover_until: LogId, reason: str, files: 
 
 def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
-    retired = path / plan.retired
+    retired_path = path / plan.retired
     # The old log gets its generation first, so that the log matches as soon as that generation is stored with the vote.
-    _name_old_log(path, plan, files)
-    _save(path, plan.recovery, Generations(generation=plan.generation, retired=plan.retires), files)
-    make_directory(retired, files)
+    _write_generation_of_old_log(path, plan, files)
+    old_log_generation = plan.retires
+    _save(path, plan.recovery, Generations(generation=plan.generation, retired=old_log_generation), files)
+    make_directory(retired_path, files)
     for part in PARTS:
         is_new_log = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
-        is_still_in_place = files.exists(path / part) and not files.exists(retired / part)
+        is_still_in_place = files.exists(path / part) and not files.exists(retired_path / part)
         if is_still_in_place and not is_new_log:
-            files.rename(path / part, retired / part)
-    files.fsync_dir(retired)
+            files.rename(path / part, retired_path / part)
+    files.fsync_dir(retired_path)
     files.fsync_dir(path)
     write_generation(path, plan.generation, files)
     SegmentLog(path, files=files, prepare_ahead=False).close()  # creates the empty log
-    files.rename(path / WIPE_NAME, retired / NOTE_NAME)
-    files.fsync_dir(retired)
+    files.rename(path / WIPE_NAME, retired_path / NOTE_NAME)
+    files.fsync_dir(retired_path)
     files.fsync_dir(path)
 
 
-def _name_old_log(path: Path, plan: Wipe, files: Files) -> None:
+def _write_generation_of_old_log(path: Path, plan: Wipe, files: Files) -> None:
     """Give the generation `plan.retires` to the log that is being retired, whether or not it was moved already."""
-    retired = path / plan.retired
-    log_parent = retired if files.exists(retired / LOG_DIRECTORY) else path
+    retired_path = path / plan.retired
+    log_parent = retired_path if files.exists(retired_path / LOG_DIRECTORY) else path
     if not plan.retires:
         return  # there is no log that may be restored
     is_new_log = read_generation(log_parent, files) == plan.generation
@@ -231,16 +257,20 @@ def _name_old_log(path: Path, plan: Wipe, files: Files) -> None:
         write_generation(log_parent, plan.retires, files)
 
 
-def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
-    """Return the plan of a wipe that has begun, or None.
-
-    A plan of version 0.1.0 has no generations, and is rewritten with them. But that version kept
-    `wipe.json` with the retired data, so the file may have been moved back by hand with that data. It
-    then describes a completed wipe, and is deleted instead.
-    """
+def _load_and_upgrade_wipe_plan(path: Path, files: Files) -> Wipe | None:
+    """Return the plan of an interrupted wipe, or None. A plan of version 0.1.0 is first upgraded on disk."""
     plan = load_plan(path / WIPE_NAME, Wipe, files)
     if plan is None or plan.generation:
         return plan
+    return _upgrade_old_plan(path, plan, files)
+
+
+def _upgrade_old_plan(path: Path, plan: Wipe, files: Files) -> Wipe | None:
+    """Rewrite a plan of version 0.1.0 with generations, and return it. Return None if its wipe is complete.
+
+    That version kept `wipe.json` with the retired data, so the file may have been moved back by hand with
+    that data. It then describes a completed wipe, and is deleted.
+    """
     hard_state, stored = _read_stored(path, files)
     has_retired_directory = files.exists(path / plan.retired)
     if stored.generation:
@@ -249,6 +279,7 @@ def _interrupted_wipe(path: Path, files: Files) -> Wipe | None:
         return None
     if has_retired_directory and hard_state.recovery is None:
         # An interrupted wipe stores the marker before it makes the directory, so this wipe was completed too.
+        # The node has recovered since. With a generation beside its vote, it refuses the old log that was moved back.
         save_generations(path, files, generation=new_generation(files))
         _delete_wipe_plan(path, files)
         return None
@@ -283,7 +314,7 @@ def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
     return None
 
 
-def _name_older_wipes(path: Path, files: Files) -> None:
+def _add_generations_after_old_wipe(path: Path, files: Files) -> None:
     """After a wipe by version 0.1.0, give generations to the current log and to the log that may be restored."""
     retired_names = [
         name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)
@@ -293,11 +324,11 @@ def _name_older_wipes(path: Path, files: Files) -> None:
     hard_state, stored = _read_stored(path, files)
     if stored.generation:
         return
-    restorable = _name_restorable_log(path, hard_state.recovery, files)
+    restorable = _add_generation_to_restorable_log(path, hard_state.recovery, files)
     save_generations(path, files, generation=ensure_generation(path, files), retired=restorable)
 
 
-def _name_restorable_log(path: Path, marker: Recovery | None, files: Files) -> str:
+def _add_generation_to_restorable_log(path: Path, marker: Recovery | None, files: Files) -> str:
     """Give a generation to the retired log that may be restored, and return it. Return "" if there is no such log.
 
     It is the log of the newest wipe that set the node's recovery `marker`. It may be restored only
@@ -318,18 +349,18 @@ def _name_restorable_log(path: Path, marker: Recovery | None, files: Files) -> s
 
 def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
     """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
-    retired = path / plan.retired
+    retired_path = path / plan.retired
     _set_current_data_aside(path, plan, files)
     for part in plan.parts:
-        if files.exists(retired / part):
-            files.rename(retired / part, path / part)
-    sync_directories(files, retired, path)
+        if files.exists(retired_path / part):
+            files.rename(retired_path / part, path / part)
+    sync_directories(files, retired_path, path)
     write_generation(path, plan.generation, files)
     _save(path, plan.recovery, Generations(generation=plan.generation, retired=plan.retired_before), files)
     for name in (NOTE_NAME, WIPE_NAME):
-        unlink_if_present(files, retired / name)
-    if files.exists(retired) and not files.names(retired):
-        files.rmdir(retired)
+        unlink_if_present(files, retired_path / name)
+    if files.exists(retired_path) and not files.names(retired_path):
+        files.rmdir(retired_path)
     files.fsync_dir(path)
     files.unlink(path / RESTORE_NAME)
     files.fsync_dir(path)
@@ -363,8 +394,8 @@ def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
     raise StorageError(f"{name!r} is not a directory with retired data", path=str(path), hint=hint)
 
 
-def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
-    """Return the description of the wipe that retired `name`, if it may be undone.
+def _check_may_be_undone(path: Path, name: str, files: Files) -> _BeforeWipe:
+    """Check that the wipe that retired `name` may be undone, and return what the undo stores beside the vote.
 
     An undo is possible until the node has acknowledged an entry beyond its barrier, and only with
     the data of the last wipe.
@@ -387,14 +418,14 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> Wipe:
             hint="restore that directory, or let the node catch up" if restorable else "let the node catch up",
         )
     _check_is_complete(path / name, files)
-    return _wipe_to_undo(path, name, generation, hard_state.recovery, files)
+    return _state_before_wipe(path, name, generation, hard_state.recovery, files)
 
 
-def _wipe_to_undo(path: Path, name: str, generation: str, marker: Recovery, files: Files) -> Wipe:
-    """Return the wipe that retired the log with this `generation` to `name`, and set the node's recovery `marker`.
+def _state_before_wipe(path: Path, name: str, generation: str, marker: Recovery, files: Files) -> _BeforeWipe:
+    """Return the state before the wipe that retired the log with this `generation` to `name`.
 
-    If its note is missing, or another wipe has followed, the marker from before the wipe is unknown. The
-    result is then a stand-in whose undo keeps the present marker, so that the node goes on recovering.
+    That state is unknown if the wipe's note is missing, or names another marker than the node's present
+    `marker`. The undo then keeps the present marker, so that the node goes on recovering.
     """
     notes = (
         note
@@ -403,8 +434,8 @@ def _wipe_to_undo(path: Path, name: str, generation: str, marker: Recovery, file
     )
     note = next(notes, None)
     if note is None or note.recovery != marker:
-        return Wipe(retired=name, recovery=marker, before=marker)
-    return note
+        return _BeforeWipe(marker=marker, restorable_generation="")
+    return _BeforeWipe(marker=note.before, restorable_generation=note.retired_before)
 
 
 def _check_is_complete(retired: Path, files: Files) -> None:

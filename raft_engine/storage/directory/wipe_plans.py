@@ -1,24 +1,18 @@
 """The plans of a wipe and of its undo.
 
-A plan is stored before the operation, so that the operation can be completed after a crash. A plan
-is also stored beside retired data, so that the data can be restored.
+A wipe *retires* a node's data: it moves the data into a directory of its own, and begins a new log. An
+undo brings the retired data back. The module `wipe` executes the plans.
 
-`wipe` executes the plans. `wipe.json` and `restore.json` have these fields:
+A *generation* is the name of one log of a node. Each wipe and each undo gives the log in place a new
+generation. The hard state records that generation, and also the *restorable* one: the generation of the
+retired log that may still come back (`storage/generations.py`).
 
-- `retired`: the directory of the retired data: `retired-` and a time in UTC, with `-2`, `-3` … if it is
-  taken.
-- `recovery`: the new value of the hard state's recovery field: `{until, reason}`. After an undo, the
-  value may also be null.
-- `before`, only in `wipe.json`: the previous value of the hard state's recovery field, or null.
-- `retires`, only in `wipe.json`: the generation of the log that is set aside. It is empty if that log
-  may never come back.
-- `aside`, only in `restore.json`: the directory to which the current data is moved.
-- `parts`, only in `restore.json`: which of `log`, `snapshots`, `sm` come back.
-- `generation`: the generation of the log that is in place afterwards.
-- `retired_before`: the hard state's `retired` before the wipe.
+A plan is stored before its operation, so that the operation can be completed after a crash. `Wipe` is
+stored as `wipe.json` and `Restore` as `restore.json`, and their attributes are the JSON fields.
 
-When a wipe is complete, its `wipe.json` moves into the directory of the retired data as `retired.json`.
-Version 0.1.0 kept the name `wipe.json`, and wrote no generations.
+When a wipe is complete, its plan moves into the directory of the retired data as `retired.json`. There
+it is called the *note*, and tells an undo what to put back. Version 0.1.0 kept the name `wipe.json`, and
+wrote no generations.
 
 These JSON files have no checksum. They are replaced atomically, and the node checks the directories
 that they name.
@@ -56,14 +50,15 @@ class Wipe(msgspec.Struct, frozen=True):
     """The plan of a wipe.
 
     Attributes:
-        retired: The name of the directory to which the data is moved.
-        recovery: The recovery marker after the wipe.
-        before: The recovery marker before the wipe, which an undo restores.
+        retired: The name of the directory to which the data is moved: `retired-` and a time in UTC,
+            with `-2`, `-3` … if that name is taken.
+        recovery: The hard state's recovery marker, `{until, reason}`, after the wipe.
+        before: The recovery marker before the wipe, or None if there was none. An undo puts it back.
         generation: The generation of the new log, or "" if a version without generations began the
             wipe.
-        retires: The generation of the retired log, or "" if that log did not belong to the node,
-            and so may not be restored.
-        retired_before: The generation that could be restored before this wipe.
+        retires: The restorable generation after the wipe, which is that of the log that is moved. It is
+            "" if the directory had no log that belongs to this node, so that none may come back.
+        retired_before: The restorable generation before the wipe. An undo puts it back.
     """
 
     retired: str
@@ -77,8 +72,14 @@ class Wipe(msgspec.Struct, frozen=True):
 class Restore(msgspec.Struct, frozen=True):
     """The plan to undo a wipe.
 
-    The retired directory holds `parts`, and the current data goes to `aside`. The other fields have
-    the same meaning as in `Wipe`.
+    Attributes:
+        retired: The name of the directory from which the data comes back.
+        aside: The name of the directory to which the current data is moved.
+        parts: Which of `log`, `snapshots` and `sm` come back.
+        recovery: The recovery marker after the undo, copied from `Wipe.before`.
+        generation: The new generation of the log that comes back, or "" if a version without
+            generations began the undo.
+        retired_before: The restorable generation after the undo, copied from `Wipe.retired_before`.
     """
 
     retired: str
@@ -96,25 +97,29 @@ def holds_retired_data(directory: Path, files: Files) -> bool:
     """Return whether a wipe or its undo moved data into `directory`, which may have been renamed
     since.
     """
-    if not files.is_directory(directory) or directory.name in PARTS or files.exists(directory / HARD_STATE_NAME):
+    if not files.is_directory(directory):
         return False
+    if directory.name in PARTS:
+        return False  # it holds the node's current data
+    if files.exists(directory / HARD_STATE_NAME):
+        return False  # it is a whole data directory, such as a replacement leaves; a wipe never moves the hard state
     return RETIRED_PATTERN.fullmatch(directory.name) is not None or files.exists(directory / NOTE_NAME)
 
 
 def read_note(directory: Path, files: Files) -> Wipe | None:
-    """Return the description stored beside retired data, or None if the description is missing or
-    invalid.
+    """Return the note stored beside retired data, or None if the note is missing or invalid.
 
     Raises:
         OSError: A system call failed.
     """
     with suppress(StorageError):
-        return load_plan(directory / NOTE_NAME, Wipe, files) or load_plan(directory / WIPE_NAME, Wipe, files)
+        note = load_plan(directory / NOTE_NAME, Wipe, files)
+        return note or load_plan(directory / WIPE_NAME, Wipe, files)  # the name that version 0.1.0 used
     return None
 
 
 def notes_in(path: Path, files: Files) -> Iterator[Wipe]:
-    """Yield the descriptions beside all retired data, with the current names of the directories."""
+    """Yield the notes beside all retired data, with the current names of the directories."""
     for name in files.names(path):
         note = read_note(path / name, files) if holds_retired_data(path / name, files) else None
         if note is not None:
@@ -122,7 +127,7 @@ def notes_in(path: Path, files: Files) -> Iterator[Wipe]:
 
 
 def age_of(name: str) -> tuple[str, int]:
-    """Return a sort key from the time in a directory's name, and the number after it."""
+    """Return a key that sorts the names of retired directories oldest first: the time, and the number after it."""
     stamp, _, number = name.removeprefix("retired-").partition("-")
     return stamp, int(number) if number.isdecimal() else 0
 

@@ -83,7 +83,7 @@ def problem_of(error: StorageError, part: Part, kind: Kind | None = None) -> Rep
 def unreadable(error: OSError, part: Part, path: Path) -> Report:
     """Return the report of a file that the operating system cannot read. A missing file is lost."""
     problem = StorageError(f"the file cannot be read: {error.strerror or error}", path=str(error.filename or path))
-    return problem_of(problem, part, None if isinstance(error, FileNotFoundError) else Kind.UNREADABLE)
+    return problem_of(problem, part, _BY_PART[part] if isinstance(error, FileNotFoundError) else Kind.UNREADABLE)
 
 
 class _Commands(NamedTuple):
@@ -96,7 +96,7 @@ class _Commands(NamedTuple):
     move_away: str
     move_state_machine: str
     start: str
-    start_stopped: str
+    start_without_engine: str
     saved_keys: str
 
 
@@ -107,7 +107,7 @@ def _commands_for(directory: Path) -> _Commands:
             move_away=f"mv {place} {place}.lost",
             move_state_machine=f"mv {place}/sm {place}/sm.bad",
             start=command_line("raft-engine serve --config node.toml"),
-            start_stopped=command_line(SERVE_STOPPED),
+            start_without_engine=command_line(SERVE_STOPPED),
             saved_keys="FILE",
         )
     # The directory of a service may be a link or a mount point, so its content is moved, not the directory.
@@ -118,7 +118,7 @@ def _commands_for(directory: Path) -> _Commands:
         move_away=f"sudo sh -c {quote(move_content)}",
         move_state_machine=f"sudo mv {place}/sm {place}/sm.bad",
         start=f"sudo systemctl start {SERVICE}",
-        start_stopped=f"sudo systemctl start {SERVICE}",
+        start_without_engine=f"sudo systemctl start {SERVICE}",
         saved_keys=SAVED_KEYS,
     )
 
@@ -162,8 +162,15 @@ def next_steps(problems: list[Report], directory: Path, node_id: NodeId | None, 
             "start it: the state machine is rebuilt from the full snapshot and the log",
         ]
     rescue = _key_rescue(directory, commands.saved_keys)
-    if membership is None or not _cannot_rejoin(node_id, membership):
+    if membership is None or _can_rejoin(node_id, membership):
         return _rejoin_steps(kinds, parts, node, commands, rescue)
+    return _steps_without_rejoin(kinds, parts, node, membership, rescue)
+
+
+def _steps_without_rejoin(
+    kinds: set[Kind], parts: set[Part], node: str, membership: Membership, rescue: _KeyRescue
+) -> list[str]:
+    """Return the steps for a voter that the other nodes cannot rebuild."""
     if kinds == {Kind.REBUILDABLE} and parts == {Part.SNAPSHOT}:
         return [f"after the next write, replace the snapshot of the running node: raftctl trigger snapshot --node {node}"]
     if len(membership.voter_ids()) == 1:
@@ -187,7 +194,7 @@ def _rejoin_steps(kinds: set[Kind], parts: set[Part], node: str, commands: _Comm
         return [f"with the node running: raftctl rejoin-node {node}"]
     steps = [
         "the vote is intact, and the node gets the rest from the other nodes:",
-        f"start the process with its engine stopped: {commands.start_stopped}",
+        f"start the process with its engine stopped: {commands.start_without_engine}",
         f"raftctl rejoin-node {node}",
     ]
     if Part.STATE_MACHINE in parts:
@@ -195,9 +202,9 @@ def _rejoin_steps(kinds: set[Kind], parts: set[Part], node: str, commands: _Comm
     return steps
 
 
-def _cannot_rejoin(node_id: NodeId | None, membership: Membership) -> bool:
-    """Return whether the node is, or may be, one of so few voters that the others cannot rebuild it."""
+def _can_rejoin(node_id: NodeId | None, membership: Membership) -> bool:
+    """Return whether the others can rebuild the node. They cannot if it is, or may be, one of too few voters."""
     voters = membership.voter_ids()
     if not voters or membership.allows_rejoin:
-        return False
-    return node_id is None or node_id in voters
+        return True
+    return node_id is not None and node_id not in voters

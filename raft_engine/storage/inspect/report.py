@@ -102,6 +102,8 @@ _NODE_FILES: Final = frozenset(
     }
 )
 
+_KIND_NAME: Final = "kind"
+"""The file that `lifecycle/kind_guard.py` keeps in the log's directory."""
 _SQLITE_SIDE_FILE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
 """The names of the files that SQLite leaves beside the database of the key-value store."""
 _LOG_FILE: Final = re.compile(
@@ -145,10 +147,10 @@ def describe(
     inspection = _Inspection(path, progress)
     report: Report = {"path": str(path), "running_process": holder_of(path)}
     inspection.directory()
-    report["identity"] = inspection.stable(Part.IDENTITY, path / IDENTITY_NAME, inspection.identity)
-    report["hard_state"] = inspection.stable(Part.HARD_STATE, path / HARD_STATE_NAME, inspection.hard_state)
-    report["log"] = inspection.stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
-    report["snapshots"] = inspection.stable(Part.SNAPSHOT, path / SNAPSHOT_DIRECTORY, inspection.snapshots)
+    report["identity"] = inspection.inspect_until_stable(Part.IDENTITY, path / IDENTITY_NAME, inspection.identity)
+    report["hard_state"] = inspection.inspect_until_stable(Part.HARD_STATE, path / HARD_STATE_NAME, inspection.hard_state)
+    report["log"] = inspection.inspect_until_stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
+    report["snapshots"] = inspection.inspect_until_stable(Part.SNAPSHOT, path / SNAPSHOT_DIRECTORY, inspection.snapshots)
     machine_report, machine_problems = state_machine
     report["state_machine"] = machine_report
     has_data_of_point = inspection.state_machine(machine_report, machine_problems)
@@ -164,26 +166,29 @@ def describe(
     report["notes"] = inspection.notes
     identity = inspection.found_identity
     node_id = identity.node_id if identity is not None else None
-    report["next"] = next_steps(inspection.problems, path, node_id, inspection.membership()) if inspection.problems else []
+    report["next"] = (
+        next_steps(inspection.problems, path, node_id, inspection.newest_membership()) if inspection.problems else []
+    )
     return report
 
 
 def log_problems(path: Path) -> list[str]:
     """Read the whole log of a data directory from disk, and return what is wrong with it. The node may be running."""
     inspection = _Inspection(path, lambda _count, _name: None)
-    inspection.stable(Part.IDENTITY, path / IDENTITY_NAME, inspection.identity)
-    inspection.stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
+    inspection.inspect_until_stable(Part.IDENTITY, path / IDENTITY_NAME, inspection.identity)
+    inspection.inspect_until_stable(Part.LOG, path / LOG_DIRECTORY, inspection.log)
     return [problem["message"] for problem in inspection.problems]
 
 
-class _FullSegment(NamedTuple):
-    """A segment that is followed by another segment."""
+class _LoadedSegment(NamedTuple):
+    """A segment as it was read. If it is not sound, `scan` ends before its damaged record."""
 
     path: Path
     header: SegmentHeader
     scan: Scan
     size: int
     content_crc: int
+    is_sound: bool
 
 
 class _ReadSegments(NamedTuple):
@@ -214,13 +219,13 @@ class _Inspection:
         self._files = Files()
         self._is_retired = holds_retired_data(path.resolve(), self._files)
         self._is_vote_readable = False
-        self._log: LogState | None = None
+        self._log_state: LogState | None = None
         """The log, if all of its segments could be read."""
         self._newest_snapshot: SnapshotMeta | None = None
         self._log_memberships: Sequence[StoredMembership] = ()
         """The memberships in the readable part of the log."""
 
-    def stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
+    def inspect_until_stable(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
         """Return the result of `look`, or None if the part is unreadable.
 
         If `look` adds a problem or a note while the files change, it may have seen a write in progress.
@@ -303,11 +308,12 @@ class _Inspection:
             "boot_count": identity.boot_count,
             "birth": bootstrap_state(identity).value,
             "log_created": identity.log_created,
-            "membership": _membership(identity.membership),
+            "membership": _membership_report(identity.membership),
             "start": identity.boots[0] if identity.boots else None,
             "known_starts": [
                 {"node_id": known.node_id, "incarnation": known.incarnation, "boot": known.boot} for known in identity.known
             ],
+            # A fenced node is excluded permanently, and a copied directory only until it is confirmed.
             "excluded": identity.fenced or identity.copied.value or None,
             "superseded_by": identity.superseded_by or None,
             "replaces": [cluster.cluster_id for cluster in identity.replaces],
@@ -329,7 +335,7 @@ class _Inspection:
 
     def log(self) -> Report | None:
         directory = self._path / LOG_DIRECTORY
-        self._note_strays(directory, lambda name: name in {"kind", POINT_NAME} or _LOG_FILE.fullmatch(name) is not None)
+        self._note_strays(directory, lambda name: name in {_KIND_NAME, POINT_NAME} or _LOG_FILE.fullmatch(name) is not None)
         if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
             self._check_never_created(directory)
             return None
@@ -337,56 +343,67 @@ class _Inspection:
         by_first_index = segment_paths(directory, self._files)
         paths = [by_first_index[index] for index in sorted(by_first_index) if index <= marks.newest]
         self._inspect(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
-        self._log = None  # `stable` may have called this method before
-        segments, outline, last, is_complete = self._segments(paths, marks)
+        self._log_state = None  # `inspect_until_stable` may have called this method before
+        segments, outline, last, is_complete = self._read_segments(paths, marks)
         if is_complete:
             self._inspect(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
-            self._log = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
+            self._log_state = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
         outline.forget_upto(marks.purged.index)
         self._log_memberships = outline.memberships
-        self._inspect(Part.LOG, directory, partial(self._noted_damage, directory, paths))
+        self._inspect(Part.LOG, directory, partial(self._add_noted_damage, directory, paths))
         if self._is_vote_readable:
             self._check_belongs_to_vote(directory)
         return {
             "purged": log_id_report(marks.purged),
             "first_index": marks.purged.index + 1 if last.index > marks.purged.index else None,
             "last": log_id_report(last),
-            "is_complete": self._log is not None,
+            "is_complete": self._log_state is not None,
             "runs": [{"first_index": run.first_index, "term": run.term, "node_id": run.node_id} for run in outline.runs],
             "memberships": [
-                {"log_id": log_id_report(stored.log_id), **_membership(stored.membership)} for stored in outline.memberships
+                {"log_id": log_id_report(stored.log_id), **_membership_report(stored.membership)}
+                for stored in outline.memberships
             ],
             "segments": segments,
         }
 
-    def _segments(self, paths: list[Path], marks: Marks) -> _ReadSegments:
+    def _read_segments(self, paths: list[Path], marks: Marks) -> _ReadSegments:
         """Read the segments in order, up to the first damaged record."""
         outline = Outline(LogIndex(0))
-        last = marks.purged
+        last_readable = marks.purged
         reports: list[Report] = []
-        previous_segment: _FullSegment | None = None
+        previous: _LoadedSegment | None = None
         for path in paths:
-            data = self._files.read_whole(path)
-            end_of_previous = None if previous_segment is None else last
-            load = partial(load_segment, data, path, end_of_previous, marks, is_newest=path is paths[-1])
-            loaded = self._inspect(Part.LOG, path, load)
-            self._progress(len(data), path.name)
-            is_sound = loaded is not None
-            if not is_sound:
-                loaded = _readable_start(data, path, problem=self.problems[-1])  # the problem that `_inspect` added
-            if loaded is None:
-                return _ReadSegments(reports, outline, last, is_complete=False)
-            header, scan = loaded
-            last = scan.last
-            outline.add_scanned(scan.runs, scan.memberships, scan.last.index)
-            report = self._segment(path, header.first_index, scan, len(data), is_sound=is_sound)
-            if previous_segment is not None:  # its index can be checked only with the header of this segment
-                reports[-1]["index"] = self._index(previous_segment, header)
-            reports.append(report)
-            if not is_sound:
-                return _ReadSegments(reports, outline, last, is_complete=False)
-            previous_segment = _FullSegment(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]))
-        return _ReadSegments(reports, outline, last, is_complete=True)
+            segment = self._load_or_salvage(path, previous, marks, is_newest=path is paths[-1])
+            if segment is None:
+                return _ReadSegments(reports, outline, last_readable, is_complete=False)
+            last_readable = segment.scan.last
+            outline.add_scanned(segment.scan.runs, segment.scan.memberships, last_readable.index)
+            reports.append(self._segment_report(segment))
+            if previous is not None:  # its index can be checked only with the header of this segment
+                reports[-2]["index"] = self._index(previous, segment.header)
+            if not segment.is_sound:
+                return _ReadSegments(reports, outline, last_readable, is_complete=False)
+            previous = segment
+        return _ReadSegments(reports, outline, last_readable, is_complete=True)
+
+    def _load_or_salvage(
+        self, path: Path, previous: _LoadedSegment | None, marks: Marks, *, is_newest: bool
+    ) -> _LoadedSegment | None:
+        """Return a segment. If it is damaged, add the problem and return its readable start, or None if it has none."""
+        data = self._files.read_whole(path)
+
+        def loaded(header: SegmentHeader, scan: Scan, *, is_sound: bool) -> _LoadedSegment:
+            return _LoadedSegment(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]), is_sound)
+
+        end_of_previous = None if previous is None else previous.scan.last
+        load = partial(load_segment, data, path, end_of_previous, marks, is_newest=is_newest)
+        whole = self._inspect(Part.LOG, path, load)
+        self._progress(len(data), path.name)
+        if whole is not None:
+            return loaded(*whole, is_sound=True)
+        damage = self.problems[-1]  # `_inspect` has just added it
+        start = _readable_start(data, path, damage)
+        return None if start is None else loaded(*start, is_sound=False)
 
     def _check_belongs_to_vote(self, directory: Path) -> None:
         """Check that the vote and the log belong together.
@@ -416,16 +433,18 @@ class _Inspection:
     def _check_purged_entries_covered(self, directory: Path, *, are_all_readable: bool) -> SnapshotMeta | None:
         """Add a problem if no snapshot covers the entries that the log has purged.
 
+        The *spare point* is a description of a snapshot that the node keeps beside its log (`spare_point.py`).
+
         Returns:
-            The spare point from the log's directory, if it stands in for a missing snapshot, or else None.
+            The spare point, if it stands in for a missing snapshot, or else None.
         """
-        if self._log is None:
+        if self._log_state is None:
             return None
-        purged = self._log.purged
+        purged = self._log_state.purged
         covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
         if purged.index <= covered:
             return None
-        spare_point = read_spare_point(self._path, self._files, self._log)
+        spare_point = read_spare_point(self._path, self._files, self._log_state)
         if spare_point is not None and has_state_files(self._path, self._files) and are_all_readable:
             self.notes.append("the newest snapshot is missing; the next start makes it again from the state machine")
             return spare_point
@@ -436,7 +455,8 @@ class _Inspection:
     def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
         """Add the state machine's problems, and check that it matches the log and the snapshots.
 
-        `report` gets the field `is_salvageable`, which says whether its intact keys may be saved.
+        `report` gets the field `is_salvageable`, which says whether its intact keys may be saved. They may
+        not if they belong to another cluster, or were found to differ from those of the other nodes.
 
         Returns:
             False if the newest snapshot is a point (it has no data of its own), and the state machine
@@ -445,94 +465,94 @@ class _Inspection:
         point = self._point()
         # A point has no data of its own, so it cannot rebuild a damaged state machine.
         damage_kind = Kind.REBUILDABLE if point is None else Kind.LOST_ENTRIES
-        is_trusted = self._check_trusted(report or {}, damage_kind)  # removes "applied" from another cluster's report
+        difference = self._read_state_note()
+        cluster_id = "" if report is None else report.get("cluster_id", "")
+        is_foreign = self._check_same_cluster(cluster_id, damage_kind) is Part.STATE_MACHINE
+        if difference and not is_foreign:
+            note_path = self._path / STATE_MACHINE_DIRECTORY / DAMAGE_FILE
+            self._problem(Damaged(difference, path=str(note_path)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+        is_trusted = not is_foreign and not difference
+
         applied = BEFORE_LOG
         if report is not None:
+            if is_foreign:
+                del report["applied"]  # that entry belongs to another cluster's history
             report["is_salvageable"] = is_trusted and "applied" in report
             applied = log_id_in(report.get("applied"))
+
         for problem in problems:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
             self._problem(error, Part.STATE_MACHINE, damage_kind)
         is_intact = is_trusted and not problems
         is_applied_known = report is not None or not self.application_files()  # an application's files are not read
-        if point is None:
-            has_data = True
-        elif not is_intact:
-            has_data = False
-        elif is_applied_known:
-            has_data = self._check_reaches_point(applied, point)
-        else:
-            has_data = True  # nothing shows that the data is missing
+        has_data = self._check_holds_data_of(point, applied if is_applied_known else None, is_intact=is_intact)
         self._check_continued(applied)
         return has_data
 
-    def _check_reaches_point(self, applied: LogId, point: LogId) -> bool:
-        """Add a problem and return False if the state machine is older than the point.
+    def _check_holds_data_of(self, point: LogId | None, applied: LogId | None, *, is_intact: bool) -> bool:
+        """Return whether the state machine holds the data of `point`, and add a problem if it is older than the point.
 
-        A running node passes the check, because it may have applied more entries since `applied` was read.
+        Args:
+            point: None if there is no point whose data the state machine must hold.
+            applied: The state machine's last entry, or None if that is not known.
         """
+        if point is None:
+            return True
+        if not is_intact:
+            return False
+        if applied is None:
+            return True  # nothing shows that the data is missing
+        # A running node passes the check, because it may have applied more entries since `applied` was read.
         if applied < point and holder_of(self._path) is None:
             self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
             return False
         return True
 
-    def _check_trusted(self, report: Report, damage_kind: Kind) -> bool:
-        """Return whether the state machine's data may be used where its checksums match.
-
-        It may not if it belongs to another cluster, or was found to differ from that of the other nodes.
-        The findings are added to the problems and notes.
-        """
-        directory = self._path / STATE_MACHINE_DIRECTORY
-        note = read_state_note(directory)
+    def _read_state_note(self) -> str:
+        """Add the node's own notes on its state machine. Return how it differs from the other nodes, or ""."""
+        note = read_state_note(self._path / STATE_MACHINE_DIRECTORY)
         if note.reason:
             self.notes.append(f"the running node has found damage in its state machine: {note.reason}")
         if note.is_copy:
             self.notes.append(
                 "the state machine was copied from a running node and not yet compared with the other voters: it may hold old values"
             )
-        if not self._check_cluster_of_data(report, damage_kind):
-            return False
-        if note.differs:
-            self._problem(Damaged(note.differs, path=str(directory / DAMAGE_FILE)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
-        return not note.differs
+        return note.differs
 
-    def _check_cluster_of_data(self, report: Report, damage_kind: Kind) -> bool:
-        """Add a problem if the state machine and the identity name different clusters. Return False if the
-        state machine is the foreign part.
+    def _check_same_cluster(self, cluster_id: str, damage_kind: Kind) -> Part | None:
+        """Add a problem if the state machine's `cluster_id` is not that of the identity. Return the foreign part, if any.
 
         If the log and the snapshot do not know the identity's node either, the identity is the foreign part.
         """
         identity = self.found_identity
-        cluster_id = report.get("cluster_id", "")
         if identity is None or not identity.cluster_id or not cluster_id:
-            return True  # there is nothing to compare
+            return None  # there is nothing to compare
         if identity.cluster_id == cluster_id:
-            return True
+            return None
         if self._is_unknown_member():
             message = f"the identity belongs to another cluster than the data, which belongs to cluster {cluster_id[:8]}"
             self._problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
-            return True
-        del report["applied"]  # that entry belongs to another cluster's history
+            return Part.IDENTITY
         directory = self._path / STATE_MACHINE_DIRECTORY
         error = Damaged(f"the state machine holds the data of cluster {cluster_id[:8]}", path=str(directory))
         self._problem(error, Part.STATE_MACHINE, damage_kind)
-        return False
+        return Part.STATE_MACHINE
 
     def _is_unknown_member(self) -> bool:
         """Return whether the log and the snapshot name members, but never the node of the identity."""
         identity = self.found_identity
-        memberships = self._memberships()
+        memberships = self._all_memberships()
         me = None if identity is None else PeerId(identity.node_id, identity.incarnation)
         return bool(memberships) and all(me not in stored.membership.members() for stored in memberships)
 
-    def _memberships(self) -> list[StoredMembership]:
+    def _all_memberships(self) -> list[StoredMembership]:
         if self._newest_snapshot is None:
             return list(self._log_memberships)
         return [*self._log_memberships, self._newest_snapshot.membership]
 
-    def membership(self) -> Membership | None:
+    def newest_membership(self) -> Membership | None:
         """Return the newest membership in the log and the snapshots, if any can be read."""
-        newest = max(self._memberships(), key=lambda stored: stored.log_id, default=None)
+        newest = max(self._all_memberships(), key=lambda stored: stored.log_id, default=None)
         return None if newest is None else newest.membership
 
     def application_files(self) -> list[str]:
@@ -564,10 +584,10 @@ class _Inspection:
 
     def _check_continued(self, machine_end: LogId) -> None:
         """Check that the log continues where the state machine or the newest snapshot ends, as a start would."""
-        if self._log is None or self._is_retired:
+        if self._log_state is None or self._is_retired:
             return
         snapshot_end = self._newest_snapshot.last_log_id if self._newest_snapshot is not None else BEFORE_LOG
-        log = self._log
+        log = self._log_state
         if not continues(log, snapshot_end):
             self.notes.append(
                 f"the log does not reach the end of the newest snapshot ({snapshot_end}); the next start resets it"
@@ -605,7 +625,7 @@ class _Inspection:
                 return asdict(contact) | {"last": log_id_report(contact.last)}
         return None
 
-    def _noted_damage(self, directory: Path, paths: list[Path]) -> None:
+    def _add_noted_damage(self, directory: Path, paths: list[Path]) -> None:
         """Add the damage that a running node has found. That damage is a problem even if the disk
         now returns correct data.
         """
@@ -646,23 +666,24 @@ class _Inspection:
                 whole = False
         return _snapshot_report(meta, is_whole=whole)
 
-    def _segment(self, path: Path, first_index: LogIndex, scan: Scan, size: int, *, is_sound: bool) -> Report:
-        if is_sound and scan.problem is not None:
+    def _segment_report(self, segment: _LoadedSegment) -> Report:
+        scan = segment.scan
+        if segment.is_sound and scan.problem is not None:
             self.notes.append(
-                f"{path.name}: a write was incomplete after entry {scan.last.index} (byte {scan.problem.offset}: "
+                f"{segment.path.name}: a write was incomplete after entry {scan.last.index} (byte {scan.problem.offset}: "
                 f"{scan.problem.reason}); it was never acknowledged, and the next start drops {scan.data_end - scan.end} bytes"
             )
         return {
-            "file": path.name,
-            "first_index": first_index,
+            "file": segment.path.name,
+            "first_index": segment.header.first_index,
             "records": len(scan.offsets),
             "used_bytes": scan.end,
-            "size_bytes": size,
-            "is_whole": is_sound,
+            "size_bytes": segment.size,
+            "is_whole": segment.is_sound,
             "index": None,
         }
 
-    def _index(self, full: _FullSegment, following: SegmentHeader) -> str:
+    def _index(self, full: _LoadedSegment, following: SegmentHeader) -> str:
         """Return the state of a segment's index: "valid", "absent" or "wrong". None of them loses data."""
         stored = read_index(self._files, full.path, full.size)
         if stored is None:
@@ -710,7 +731,7 @@ def log_id_in(value: Report | None) -> LogId:
     return BEFORE_LOG if value is None else LogId(**value)
 
 
-def _membership(membership: Membership) -> Report:
+def _membership_report(membership: Membership) -> Report:
     return {
         "configs": [{str(node_id): incarnation for node_id, incarnation in config.items()} for config in membership.configs],
         "learners": {str(node_id): incarnation for node_id, incarnation in membership.learners.items()},
@@ -725,5 +746,5 @@ def _snapshot_report(meta: SnapshotMeta, *, is_whole: bool) -> Report:
         "size_bytes": meta.size_bytes,
         "is_whole": is_whole,
         "is_point": meta.is_point,
-        "membership": _membership(meta.membership.membership),
+        "membership": _membership_report(meta.membership.membership),
     }

@@ -1,4 +1,4 @@
-"""Checks that the files of a log match.
+"""Checks that the segments of a log match one another and the marks.
 
 The *marks* are a small file beside the segments that durably says which segments must exist (`Marks`).
 If a segment is missing or does not follow the previous segment, or if durable records are altered,

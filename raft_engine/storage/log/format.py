@@ -13,10 +13,13 @@ invalid record means:
 Searching for a later valid record instead would report corruption when a power failure kept the
 second page of the last batch and lost the first.
 
-A segment of version 2 reuses the file of a purged segment, so a valid record in it may be left over
-from that earlier use. There, a record is accepted only in two cases: its whole batch matches the batch's
-seal, or a later seal or the file `log/marks` says that the record was durable. The second case is needed
-because a truncation may cut a batch.
+A *batch* is the records of one write. A segment of version 2 reuses the file of a purged segment, so a
+valid record in it may be left over from that earlier use. In such a segment, the seal before a batch
+therefore also holds the batch's length and checksum, and a record is accepted only in two cases:
+
+- Its whole batch matches that seal.
+- A later seal or the file `log/marks` says that the record was durable. That file records an index up to
+  which the log is known to be durable. This case is needed because a truncation may cut a batch.
 
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
@@ -82,8 +85,9 @@ class SegmentHeader(msgspec.Struct, frozen=True, omit_defaults=True):
 class Problem(msgspec.Struct, frozen=True):
     """The first place in a segment that is neither record nor seal nor the zeros at its end.
 
-    `is_rot` is true if the data at that place was durable, and so is corrupt. Otherwise the problem
-    is an incomplete write.
+    Attributes:
+        is_rot: True for corruption, which means that the data at that place was durable. False for an
+            incomplete write.
     """
 
     reason: str
@@ -170,7 +174,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     4. Otherwise add the record to the result.
 
     Args:
-        durable_upto: The entries up to this index were durable, whatever the seals say.
+        durable_upto: The log index from `log/marks`. The entries up to it were durable, whatever the seals say.
 
     Raises:
         NewerFormat: A later version wrote a record.
@@ -187,13 +191,13 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     )
     offset = SEGMENT_HEADER_BYTES
     index = int(header.first_index)
-    data_end = scan.data_end
+    scan_limit = scan.data_end
     # The next three variables matter only in a reused file, where each seal announces the batch after it.
-    trusted_until = offset if is_reused else data_end  # nothing before this offset is left from an earlier use
-    announced_end = offset  # the end of the last batch that a seal announces
+    trusted_until = offset  # nothing before this offset is left from an earlier use
+    announced_end = offset  # the end of the last announced batch, which becomes `scan.data_end`
     awaits_batch = False  # whether the last seal announces a batch of which no record is read yet
     run_leader = (-1, -1)  # the term and the leader of the last record
-    previous_term = header.previous.term
+    previous_term: int = header.previous.term
     index_max = index + len(data) if upto is None else upto  # without `upto`, a limit that is never reached
     header_offset_max = len(data) - HEADER_BYTES  # a record's header does not fit after this offset
     # These names are looked up once, outside the loop.
@@ -202,15 +206,15 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     crc32 = zlib.crc32
     add_offset = scan.offsets.append
     seal_mark = seals.mark
+    length = crc = version = kind = term = node_id = record_index = 0  # a record's header, valid if `has_header`
     reason = ""  # why the data at `offset` is invalid, if the loop ends for that
-    while offset < data_end and index <= index_max:
-        # Step 1. A seal begins with its mark, at the place where a record has its length.
-        if offset <= header_offset_max:
+    while offset < scan_limit and index <= index_max:
+        has_header = offset <= header_offset_max
+        if has_header:
             length, crc, version, kind, _reserved, term, node_id, record_index = unpack(data, offset)
-        else:
-            length = seal_mark  # the rest of the file is too short for a record, so try it as a seal
-            crc = version = kind = term = node_id = record_index = 0
-        if length == seal_mark:
+        # Step 1. A seal begins with its mark, at the place where a record has its length. It is shorter
+        # than a record's header, so it may also be where no header fits.
+        if not has_header or length == seal_mark:
             seal = seals.at(data, offset)
             if seal is not None:
                 scan.durable = max(scan.durable, seal.durable)
@@ -222,7 +226,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 continue
         # Step 2. Bytes that may be left from the file's earlier use count only if `durable_upto` or a
         # later seal says that they were durable.
-        if offset >= trusted_until and index > durable_upto:
+        if is_reused and offset >= trusted_until and index > durable_upto:
             later_seals = seals.after(data, offset)
             announced_end = max(announced_end, later_seals.written)
             if later_seals.durable <= offset:
@@ -231,7 +235,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 break
             trusted_until = later_seals.durable
         # Step 3. Check the record.
-        if offset > header_offset_max:
+        if not has_header:
             reason = "the record is cut short"
             break
         if not HEADER_BYTES <= length <= RECORD_BYTES_MAX or offset + length > len(data):
@@ -270,7 +274,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
         scan.end = offset
     if scan.runs:
         scan.last = LogId(scan.runs[-1].term, scan.runs[-1].node_id, LogIndex(index - 1))
-    if is_reused:
+    if is_reused:  # no zeros mark the end of the written data, so the seals have to tell it
         scan.data_end = min(len(data), max(announced_end, scan.end))
     if reason:
         was_durable = seals.after(data, offset).durable > offset

@@ -1,6 +1,6 @@
 """The index of a full segment, which a start reads instead of the records.
 
-    head      magic, version, length of the summary, CRC-32 of all that and of the summary
+    head      magic, version, a reserved field, length of the summary, CRC-32 of all that and of the summary
     summary   msgpack, see `SegmentIndex`
     table     where each record begins: little-endian, 4 bytes each; its CRC-32 is in the summary
 
@@ -8,8 +8,9 @@ An index is stored beside its segment, and written when the next segment has beg
 derived data: it is never synced, its errors are not fatal, and it can be rebuilt from the records.
 
 An index is used only if the segment's header, size and last entry, and the next segment's salt, match
-the files. Salts are random, so after a truncation and new writes the index no longer matches. When a
-record is read, its own checksum decides; `content_crc` shows whether any byte of the segment has changed.
+the files. A *salt* is a random number in a segment's header, so after a truncation and new writes the index
+no longer matches. When a record is read, its own checksum decides; `content_crc` shows whether any byte of
+the segment has changed.
 
 The summary is what etcd and LevelDB rebuild at each start, and the table is a dense form of Kafka's
 offset index.
@@ -128,6 +129,7 @@ def read_index(files: Files, segment: Path, size: int) -> SegmentIndex | None:
     """Return the summary beside a segment of `size` bytes, or None if there is no valid summary."""
     data = _read(files, segment, 0, _FIRST_READ_BYTES)
     summary_bytes = _summary_bytes(data)
+    # The length is not verified yet. Its limit keeps a damaged length from causing a huge read.
     if summary_bytes is None or summary_bytes > size:
         return None
     missing = _HEAD.size + summary_bytes - len(data)

@@ -34,8 +34,8 @@ from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG
 
 TABLES_MAX: Final = 8
-"""The number of tables in memory, which is the number of followers that can read old entries at
-once. The table for 16 MiB of small entries takes 1 MiB.
+"""The number of tables in memory. Up to this many followers can read different old segments without
+reloading a table. The table for 16 MiB of small entries takes 1 MiB.
 """
 
 
@@ -62,7 +62,7 @@ class SegmentReader:
         self._directory = directory
         self._segments = segments
         self._files = files
-        self._changes = 0  # rises when entries are removed, which invalidates reads in progress
+        self._removals = 0  # rises when entries are removed, which invalidates reads in progress
         # the full segments whose table is in memory, the least recently used first
         self._tables: OrderedDict[Segment, None] = OrderedDict()
 
@@ -116,13 +116,13 @@ class SegmentReader:
             Damaged: Entries are missing.
         """
         with self.lock:
-            changes_before = self._changes
+            removals_before = self._removals
             last_indexes = [(segment, segment.last_index) for segment in self._segments]
         for segment, last_index in last_indexes:
             try:
                 self._check_file(segment, last_index)
             except Damaged as error:
-                if self._has_removed_entries_since(changes_before):
+                if self._has_removed_entries_since(removals_before):
                     return
                 note_damage(self._directory, error, self._files)
                 raise
@@ -142,7 +142,7 @@ class SegmentReader:
     def cutting(self) -> Iterator[None]:
         """Block readers while entries are removed."""
         with self.lock:
-            self._changes += 1
+            self._removals += 1
             yield
 
     def reactivate(self, segment: Segment) -> SegmentIndex:
@@ -172,12 +172,12 @@ class SegmentReader:
         with self.lock:
             return segment.index is index and segment in self._segments
 
-    def _has_removed_entries_since(self, changes_before: int) -> bool:
-        """Return whether the writer has removed entries since `_changes` had this value. If so, an
+    def _has_removed_entries_since(self, removals_before: int) -> bool:
+        """Return whether the writer has removed entries since `_removals` had this value. If so, an
         error in reading a file does not prove damage.
         """
         with self.lock:
-            return self._changes != changes_before
+            return self._removals != removals_before
 
     def _check_file(self, segment: Segment, last_index: int) -> None:
         """Check that a segment's file exists and, if it has shrunk, still holds the entry `last_index`."""
@@ -186,7 +186,8 @@ class SegmentReader:
             with open_file(self._files, path, write=False) as descriptor:
                 if self._files.size(descriptor) >= segment.size:
                     return
-            _header, scan = load_segment(self._files.read_whole(path), path, None, Marks(), is_newest=True)
+            # Read it as the newest segment, whose end may be incomplete, to learn which entries are left.
+            _header, scan = load_segment(self._files.read_whole(path), path, last=None, marks=Marks(), is_newest=True)
         except FileNotFoundError:
             raise damaged_log("this log segment was removed", path) from None
         if scan.last.index < last_index:
@@ -195,7 +196,7 @@ class SegmentReader:
     def _read_once(self, after: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry] | None:
         """Return the entries, or None if entries were removed from the log meanwhile."""
         with self.lock:
-            changes_before = self._changes
+            removals_before = self._removals
             log_first = self.purged.index + 1
             log_last = self._segments[-1].last_index if self._segments else 0
         if not log_first <= after + 1 <= upto <= log_last:
@@ -215,14 +216,14 @@ class SegmentReader:
                 after = LogIndex(after + len(part))
                 remaining_bytes -= sum(len(entry.record) for entry in part)
         except (Damaged, OSError) as error:
-            if self._has_removed_entries_since(changes_before):
+            if self._has_removed_entries_since(removals_before):
                 return None
             if isinstance(error, OSError):
                 raise storage_failed(error, "reading the log", self._directory) from error
             note_damage(self._directory, error, self._files)
             raise
         with self.lock:
-            return entries if self._changes == changes_before else None
+            return entries if self._removals == removals_before else None
 
     def _read_segment(self, first: LogIndex, upto: LogIndex, bytes_max: int) -> list[Entry]:
         """Return entries of one segment from `first`: at least one, and as many as fit into

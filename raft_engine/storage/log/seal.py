@@ -5,8 +5,9 @@ every batch and after every sync. The seal after a sync is overwritten by the se
 batch. A seal's checksum covers the seal's position and the segment's random salt, so client data
 cannot imitate a seal.
 
-If the file contained zeros before, only zeros or an incomplete write can follow the last record. A
-reused file may contain older entries there, so its seals differ in two ways:
+A segment is either a new file, filled with zeros, or a reused one. In a new file, only zeros or an
+incomplete write can follow the last record. A reused file may contain older entries there, so its
+seals differ in two ways:
 
 - A seal also has the length of its batch, and a checksum over the salt and the checksums of the batch's
   records. So older data in the gaps of an incomplete write is not mistaken for a part of the batch, and
@@ -18,9 +19,9 @@ The recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable rec
 problem. Salting each record instead would make the bytes on disk differ from those on the wire.
 
 The last seal may share its sector with the last records, so corruption of that whole sector destroys
-both. The file `log/marks` then still says what was durable when it was last written, which happens at each
-new segment, purge, truncation and stop. The loss of later entries looks like an interrupted write, but
-the leader notices that the node's log has become shorter.
+both. The file `log/marks`, which is unrelated to a seal's `mark`, then still says what was durable when it
+was last written. That happens at each new segment, purge, truncation and stop. The loss of later entries
+looks like an interrupted write, but the leader notices that the node's log has become shorter.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ from zlib import crc32
 
 from raft_engine.types.entry import HEADER_BYTES
 
-_PLAIN: Final = struct.Struct("<IIQ")
-_PLAIN_COVERED: Final = struct.Struct("<QQ")
-_BATCH: Final = struct.Struct("<IIQII")
-_BATCH_COVERED: Final = struct.Struct("<QQII")
+_PLAIN: Final = struct.Struct("<IIQ")  # mark, crc, durable
+_PLAIN_COVERED: Final = struct.Struct("<QQ")  # what the crc covers: offset, durable
+_BATCH: Final = struct.Struct("<IIQII")  # mark, crc, durable, batch_bytes, batch_crc
+_BATCH_COVERED: Final = struct.Struct("<QQII")  # what the crc covers: offset, durable, batch_bytes, batch_crc
 SEAL_BYTES: Final = _PLAIN.size
 BATCH_SEAL_BYTES: Final = _BATCH.size
 PLAIN_MARK: Final = 0xB5E1A55E
@@ -70,7 +71,8 @@ class Seals:
     def __init__(self, salt: int, *, covers_batches: bool) -> None:
         self.covers_batches = covers_batches
         self.size = BATCH_SEAL_BYTES if covers_batches else SEAL_BYTES
-        self._salt = salt & 0xFFFFFFFF  # the high bits name the log; Python 3.15 warns if a CRC starts with them
+        # Only the low 32 bits seed the CRC. The rest identify the log, and Python 3.15 warns about a larger seed.
+        self._salt = salt & 0xFFFFFFFF
         self.mark = (LEAST_MARK | self._salt) if covers_batches else PLAIN_MARK
 
     def encode(self, offset: int, durable: int, batch_bytes: int = 0, checksums: bytes = b"") -> bytes:
@@ -126,7 +128,9 @@ class Seals:
 
 
 def checksums_of(records: Sequence[bytes]) -> bytes:
-    """Return the checksums of records, one after the other."""
+    """Return the checksums of records, one after the other. A record begins with its length and its
+    checksum, of four bytes each.
+    """
     return b"".join([record[4:8] for record in records])
 
 

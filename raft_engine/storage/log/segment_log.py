@@ -4,6 +4,9 @@ The newest segment is *active* and takes the appends; the others are *full*. A *
 in a segment that says how much of the file was durable (`seal`). The *marks* are a small file beside the
 segments (`checks.Marks`).
 
+A purged segment's file may be *reused* without being zeroed. To tell new records from old ones, the seal
+before each batch in such a file also has a checksum of that whole batch (`covers_batches`).
+
 Rules:
 - After a crash the log is in the state after some prefix of the calls: writes to the hard state and
   to the log wait for each other.
@@ -92,11 +95,6 @@ of this size."""
 VERIFIED_BYTES: Final = 256 * 1024 * 1024
 """The number of bytes in full segments that a start verifies. Verifying them takes less than half a
 second, and covers a log that is purged regularly.
-"""
-_SPARE_WHEN_FILLED: Final = 4
-"""The next segment is prepared when a quarter of the active segment is used. That is early enough,
-and a log that stays small never prepares a segment. After `free_space`, the next segment is prepared
-only when a quarter is left, so that the next write does not take the space again.
 """
 
 _logger = logging.getLogger("raft_engine.storage")
@@ -265,25 +263,32 @@ class SegmentLog:
             self._outline.add(written, memberships)
             self._last = written[-1].log_id
             entries = entries[count:]
-        self._prepare_spare()
+        self._prepare_spare_if_due()
 
     def lend_tail(self) -> Tail | None:
-        """Lend out the end of the log for plain appends (see `tail`), or return None if that is not possible now.
+        """Let the caller write to the active segment directly, or return None if that is not possible now.
 
-        Call this right after `sync`. The next call must be `append_lent`.
+        `runtime/direct_log_worker` borrows the tail, so that entries which only continue the last term
+        skip the other work of `append` (see `tail`).
+
+        Call this right after `sync`. The next call must be `append_lent`, which takes the tail back.
         """
         is_real_disk = type(self._files) is Files  # the tail would bypass a simulated disk
         has_entry_to_follow = self._outline.runs and self._segments[-1].count > 0
         # A retired log is one that a wipe has put aside. While it may be restored, each append has to
         # call `forbid_restore`, which the tail does not do.
         if is_real_disk and has_entry_to_follow and not self._hard_state.generations.retired:
-            self._lent_tail = Tail(self._segments[-1], self._last, self._prepare_spare(), self._reader.lock)
+            fill_limit = self._prepare_spare_if_due()
+            self._lent_tail = Tail(self._segments[-1], self._last, fill_limit, self._reader.lock)
         return self._lent_tail
 
     @_fail_stop
     def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
-        """Call `serve`, which writes, syncs and seals every append of the lent tail, and then take
-        the tail back. If a step fails, `serve` returns that step and its errno.
+        """Let the borrower of the tail do its appends, and then take the tail back.
+
+        Args:
+            serve: Writes, syncs and seals each append through the lent tail. It returns None on success,
+                and otherwise the name of the failed step and its errno.
         """
         if (failure := serve()) is not None:
             step, errno = failure
@@ -300,7 +305,7 @@ class SegmentLog:
         after = max(after, self._marks.purged.index)
         if after >= self._last.index:
             return
-        self._sync()
+        self._sync_all_and_seal()
         self._index_writer.wait()
         # The first segment stays, even if it becomes empty.
         kept_count = max(1, bisect_right(self._segments, after, key=lambda segment: segment.first_index))
@@ -330,7 +335,7 @@ class SegmentLog:
         if upto.index > self._last.index:
             self._reset(upto)
             return
-        self._sync()
+        self._sync_all_and_seal()
         self._index_writer.wait()
         self._mark(purged=upto, durable=self._last.index)
         with self._reader.cutting():
@@ -349,20 +354,22 @@ class SegmentLog:
 
     @_fail_stop
     def save_hard_state(self, hard_state: HardState) -> None:
-        self._sync_segment()
+        self._sync_segment_and_seal()
         self._hard_state.save(hard_state)
 
     @_fail_stop
     def sync(self) -> None:
-        self._sync()
+        self._sync_all_and_seal()
 
     @_fail_stop
     def sync_unsealed(self) -> None:
+        """Make the hard state and the entries durable, like `sync`, but leave the seal to `seal`."""
         self._hard_state.sync()
-        self._make_segment_durable()
+        self._sync_segment_unsealed()
 
     @_fail_stop
     def seal(self) -> None:
+        """Write the seal that `sync_unsealed` has left out, unless a later write has done so."""
         if self._is_unsealed:
             self._write_seal(self._segments[-1])
 
@@ -381,12 +388,18 @@ class SegmentLog:
 
     # --- helpers for writing ----------------------------------------------------------------------
 
-    def _prepare_spare(self) -> int:
-        """Prepare the next segment if that is due. Return how far the active segment may be filled
-        before this method must be called again.
+    def _prepare_spare_if_due(self) -> int:
+        """Prepare the next segment once a quarter of the active segment is used.
+
+        That is early enough, and a log that stays small never prepares a segment. After `free_space`, the
+        next segment is due only when a quarter is left, so that the next write does not take the space again.
+
+        Returns:
+            The offset up to which the active segment may be filled without another call. `append` ignores
+            it, because it calls this method after every batch. A lent tail must stop there.
         """
         active = self._segments[-1]
-        quarter = active.size // _SPARE_WHEN_FILLED
+        quarter = active.size // 4
         due_offset = (active.size - quarter) if self._spare.is_dropped else quarter
         if active.end <= due_offset:
             return due_offset
@@ -394,18 +407,18 @@ class SegmentLog:
             self._spare.prepare()
         return active.size
 
-    def _sync(self) -> None:
+    def _sync_all_and_seal(self) -> None:
         """Make the hard state and the active segment durable, and seal the segment."""
         self._hard_state.sync()
-        self._sync_segment()
+        self._sync_segment_and_seal()
 
-    def _sync_segment(self) -> None:
+    def _sync_segment_and_seal(self) -> None:
         """Make the active segment durable, and seal it."""
-        self._make_segment_durable()
+        self._sync_segment_unsealed()
         if self._is_unsealed:
             self._write_seal(self._segments[-1])
 
-    def _make_segment_durable(self) -> None:
+    def _sync_segment_unsealed(self) -> None:
         """Make the active segment durable, and leave the seal to a later call."""
         active = self._segments[-1] if self._segments else None
         if active is not None and active.durable < active.end:
@@ -449,9 +462,9 @@ class SegmentLog:
         record_end = active.end + active.seals.size + record_bytes
         if active.count == 0 or record_end <= active.size:
             return active
-        self._sync_segment()
-        # `_sync_segment` writes the seal after its sync, so the seal needs a second sync. In a full
-        # segment, a later start would report an incomplete seal as corruption.
+        self._sync_segment_and_seal()
+        # The seal is written after that sync, so it needs a second sync. In a full segment, a later start
+        # would report an incomplete seal as corruption.
         self._files.fdatasync(_open_file(active))
         return self._begin_segment(previous=active)
 
@@ -508,7 +521,7 @@ class SegmentLog:
     def _reset(self, upto: LogId) -> None:
         """Remove all entries, and let the log continue after `upto`."""
         self._hard_state.forbid_restore(upto.index)
-        self._sync()
+        self._sync_all_and_seal()
         self._index_writer.wait()
         self._mark(purged=upto, newest=LogIndex(0), truncate_after=None, durable=upto.index)
         self._before_first_segment()
@@ -747,9 +760,9 @@ class SegmentLog:
         segment.durable = segment.end
         self._write_seal(segment)
         if self._marks.truncate_after is not None or _may_have_cut_batch(segment, scan):
-            # In a reused file, a batch that was cut no longer matches its seal. The next start would
-            # drop what remains of that batch, although those entries are in use from now on. So the
-            # marks record that they are durable.
+            # This ends an interrupted truncation, and marks the remaining entries as durable. A reused file
+            # needs that mark if the end of a batch was removed: the rest does not match the checksum in the
+            # batch's seal, so the next start would drop it, although those entries are in use from here on.
             self._mark(truncate_after=None, durable=segment.last_index)
 
 

@@ -4,9 +4,8 @@ Overwriting existing blocks does not change the metadata of the file system, so 
 about half as long as syncing a growing file (6.2k against 3.8k syncs a second where it was
 measured; fallocate helps little, as its blocks count as unwritten). There are two sources of such
 files:
-- A segment that was purged or dropped by a reset is kept and reused as it is, so nothing is written
-  twice. It still contains older entries, which is why such a segment has a version of its own (see
-  `format`).
+- A segment that was removed by a purge or a reset is kept and reused as it is, so nothing is written
+  twice. It still contains older entries, so its header has a separate format version (see `format`).
 - If there is no such segment, as in a log that only grows, a thread fills a new file with zeros in
   pieces. Filling the file in one step would delay the writer's syncs, and other syncs on the disk,
   by tens of milliseconds.
@@ -42,8 +41,10 @@ class SpareSegment:
     separate thread prepares. Any thread may call `drop`. Everything else is for the log's writer.
 
     Attributes:
-        lock: The writer holds it for `keep`, and from `is_reused` to the end of `take`.
-        is_dropped: `drop` was called since the last `take`.
+        lock: Keeps `drop` out. The writer holds it while it calls `keep`. It also holds it while it reads
+            `is_reused` for a new header and then calls `take`, so that the header describes the file taken.
+        is_dropped: `drop` has deleted the files since the last `take`. The disk is short of space, so the
+            log prepares the next file later than usual.
     """
 
     def __init__(self, directory: Path, size: int, files: Files) -> None:
@@ -95,7 +96,7 @@ class SpareSegment:
         open file. The file is durable when this method returns.
         """
         self.is_dropped = False
-        source = self._old.pop(0) if self._old else self._zeros()
+        source = self._old.pop(0) if self._old else self._finish_zero_filled_file()
         descriptor = self._files.open(source)
         with on_error(self._files.close, descriptor):
             self._files.pwrite(descriptor, header, 0)
@@ -105,10 +106,13 @@ class SpareSegment:
         return descriptor
 
     def drop(self) -> int:
-        """Delete all files, and return their size in bytes.
+        """Delete the spare files to make room on a full disk, and return the bytes freed.
 
-        Only the names are removed under the lock, so the writer does not wait while the disk frees the blocks.
-        No file is truncated, because a power failure may bring its name back.
+        Only the names are removed under the lock. The disk frees the blocks when the files are closed
+        afterwards, so the writer does not wait for that.
+
+        Unlike `gradual_delete`, this method does not shorten the files. After a power failure, a shortened
+        file could have its name again, and be taken for a whole one.
 
         Raises:
             OSError: A system call failed.
@@ -117,10 +121,8 @@ class SpareSegment:
         with ExitStack() as unnamed, self.lock:  # the lock is released before the files are closed
             if self._is_closed:  # the directory may belong to another log by now
                 return 0
-            self._is_cancelled = True  # zeros that are written from now on would count as freed space
-            self._wait()
+            self._cancel_preparation()
             self.is_dropped = True
-            self._is_cancelled = False
             for path in filter(self._files.exists, [*self._old, self._path, self._building]):
                 descriptor = unname(self._files, path)
                 unnamed.callback(self._files.close, descriptor)
@@ -131,15 +133,22 @@ class SpareSegment:
     def close(self) -> None:
         with self.lock:
             self._is_closed = True
-            self._wait()
+            self._hurry_and_join()
 
-    def _zeros(self) -> Path:
-        self._wait()
+    def _cancel_preparation(self) -> None:
+        """Stop the thread after its current piece, so that it uses no more space."""
+        self._is_cancelled = True
+        self._hurry_and_join()
+        self._is_cancelled = False
+
+    def _finish_zero_filled_file(self) -> Path:
+        """Return the zero-filled file. Wait for the thread, and write the file here if the thread has not made it."""
+        self._hurry_and_join()
         if not self._files.exists(self._path):
             self._make()
         return self._path
 
-    def _wait(self) -> None:
+    def _hurry_and_join(self) -> None:
         self._hurry.set()
         if self._thread is not None:
             self._thread.join()
@@ -156,8 +165,8 @@ class SpareSegment:
     def _make(self) -> None:
         with open_file(self._files, self._building, create=True) as descriptor:
             pacer = Pacer(self._hurry)
-            for since in range(0, self._size, PIECE_BYTES):
-                self._files.zero(descriptor, since, min(since + PIECE_BYTES, self._size))
+            for offset in range(0, self._size, PIECE_BYTES):
+                self._files.zero(descriptor, offset, min(offset + PIECE_BYTES, self._size))
                 self._files.fsync(descriptor)
                 pacer.pause()
                 if self._is_cancelled:

@@ -1,5 +1,8 @@
-"""The end of the active segment. The log lends this tail out, so that plain appends skip the log's
-other work.
+"""A fast path for appends to the end of the active segment.
+
+The log lends a `Tail` to the event loop (`SegmentLog.lend_tail`, `runtime/direct_log_worker.py`), which
+then appends through it. The writing thread stays in `SegmentLog.append_lent` meanwhile, so the log does
+nothing else. That call takes the tail back when the loop has any work other than a *plain* append.
 
 An append is plain if its entries continue the term of the last entry, change no membership, and fit
 before `limit`. A plain append writes the same bytes as `SegmentLog.append`, `sync_unsealed` and
@@ -24,7 +27,12 @@ _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
 
 
 class Tail:
-    """The lent end of a log, used by one thread at a time. `lock` is the lock of the log's readers."""
+    """The end of a log, which takes plain appends from one thread at a time.
+
+    Args:
+        limit: The position in the segment's file beyond which no record may end.
+        lock: The lock of the log's readers.
+    """
 
     def __init__(self, segment: Segment, last: LogId, limit: int, lock: Lock) -> None:
         assert segment.descriptor is not None, "only the active segment is written to"
@@ -45,7 +53,11 @@ class Tail:
         return LogId(self._term, self._node_id, LogIndex(self._last_index))
 
     def begin(self, entries: list[Entry], appender: Appender, *, quiet: bool) -> bool:
-        """Pass the entries to `appender` if they form a plain append, and return whether they did."""
+        """Pass the entries to `appender` if they form a plain append, and return whether they did.
+
+        Args:
+            quiet: Do not wake the event loop when the sync has finished.
+        """
         assert not self._offsets, "the append before is not durable yet"
         seals = self._segment.seals
         start = self._end
@@ -59,11 +71,20 @@ class Tail:
             parts.append(record)
             end += len(record)
             index += 1
-            if end > self._limit or entry.index != index or entry.term != self._term or entry.kind == _MEMBERSHIP:
+            fits = end <= self._limit
+            continues_term = entry.index == index and entry.term == self._term
+            if not fits or not continues_term or entry.kind == _MEMBERSHIP:
                 return False
+
+        # A seal states how much of the file was durable when it was written (`seal.py`). One precedes the
+        # records, and the appender writes another behind them after the sync. In both cases, everything
+        # before the seal is durable.
+        records_bytes = end - start - seals.size
         checksums = checksums_of(parts) if seals.covers_batches else b""
-        parts.insert(0, seals.encode(start, start, end - start - seals.size, checksums))
-        appender.begin(self._descriptor, start, b"".join(parts), seals.encode(end, end), quiet)
+        opening_seal = seals.encode(offset=start, durable=start, batch_bytes=records_bytes, checksums=checksums)
+        closing_seal = seals.encode(offset=end, durable=end)
+        parts.insert(0, opening_seal)
+        appender.begin(self._descriptor, start, b"".join(parts), closing_seal, quiet)
         self._offsets = offsets
         self._end = end
         return True

@@ -1,12 +1,9 @@
 """Verifies that a full segment has not changed since it was filled, and that its index matches the
 records.
 
-A start decodes no old records. The start compares the bytes of as many segments as its budget
-allows with the checksums in their indexes. The other segments are verified while the node runs, and
-when a reader finds damage.
-
-The node verifies the newest 256 MiB at startup, and the rest in the background with at most a tenth of
-a core.
+A start decodes no old records. It compares the newest 256 MiB of segments with the checksums in their
+indexes. The other segments are verified in the background, with at most a tenth of a core, and when a
+reader finds damage.
 """
 
 from __future__ import annotations
@@ -58,12 +55,12 @@ class Verification:
 
     def _run(self) -> None:
         try:
-            self._verify(self._pause)
+            self._verify(self._may_go_on_after_pause)
         except RaftError as error:
             _logger.critical("the verification of the log failed: %s", error)
             self._on_failure(error)
 
-    def _pause(self) -> bool:
+    def _may_go_on_after_pause(self) -> bool:
         self._pacer.pause()
         return not self._stopping.is_set()
 
@@ -102,6 +99,7 @@ def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
     """
     data = files.read_whole(segment)
     header, scan = load_segment(data, segment, index.header.previous, Marks(), is_newest=False)
+    # If the index has no checksum of the content yet, that field is left out of the comparison.
     crc = UNKNOWN_CRC if index.content_crc == UNKNOWN_CRC else crc32(memoryview(data)[: scan.end])
     if make_index(header, scan, index.next_salt, crc) != index:
         unlink_if_present(files, index_path(segment))

@@ -175,6 +175,7 @@ class Cluster:
         actor.machine = copy(machine)
         restored = restored_from(actor.durable, actor.machine, meta)
         # The engine gets this constant in place of a random number below 1, which fixes its election timeout.
+        # The divisor is a little more than 3, which keeps the largest share below 1.
         timeout_share = min(actor.number - 1, 3) / 3.01
         actor.engine = Engine(self.config, actor.me, restored, lambda: timeout_share, self.time(actor))
         actor.committed = actor.engine.state.committed

@@ -349,6 +349,7 @@ def heal(cluster: Cluster, words: Words) -> None:
     _read(words, plain=0)
     broken = sorted({tuple(sorted(link)) for link in cluster.cut})
     cluster.cut.clear()
+    # A cut drops messages silently. Both nodes must notice the break, so that they connect anew below.
     for one, other in broken:
         lose(cluster, [str(one), str(other)])
     cluster.connect_all()
@@ -381,8 +382,7 @@ def wipe(cluster: Cluster, words: Words) -> None:
     line = _read(words, flags=["blank"], options=["until", "keep"], plain=1)
     actor = _stopped(cluster, line.plain[0])
     if "keep" in line.options:
-        del actor.durable.entries[int(line.options["keep"]) :]
-        actor.snapshot = None
+        _keep_first_entries(actor, int(line.options["keep"]))
         return
     is_blank = "blank" in line.flags
     if not is_blank and "until" not in line.options:
@@ -390,9 +390,19 @@ def wipe(cluster: Cluster, words: Words) -> None:
     fresh = Actor(cluster.new_incarnation(actor.number) if is_blank else actor.me)
     cluster.actors[actor.number] = fresh
     if "until" in line.options:
-        until = _entry_of_any_node(cluster, int(line.options["until"])).log_id
-        kept_vote = actor.durable.hard_state.vote
-        fresh.durable = DiskImage(HardState(kept_vote, Recovery(until, "rejoin")))
+        fresh.durable = _recovering_disk(cluster, actor, int(line.options["until"]))
+
+
+def _keep_first_entries(actor: Actor, count: int) -> None:
+    """Turn the actor's disk into an old copy, which has `count` entries and no snapshot."""
+    del actor.durable.entries[count:]
+    actor.snapshot = None
+
+
+def _recovering_disk(cluster: Cluster, wiped: Actor, until_index: int) -> DiskImage:
+    """Return a disk that has only the vote of `wiped`, and whose node recovers until it holds the entry `until_index`."""
+    until = _entry_of_any_node(cluster, until_index).log_id
+    return DiskImage(HardState(wiped.durable.hard_state.vote, Recovery(until, "rejoin")))
 
 
 def _entry_of_any_node(cluster: Cluster, index: int) -> Entry:
@@ -534,7 +544,7 @@ def voters(cluster: Cluster, words: Words) -> None:
     ticket = cluster.ticket("voters")
     retain = "retain" in line.flags
     expect = _expect_members(cluster, line)
-    _ask(cluster, line.plain[0], MembershipChangeRequested(ticket, WAIT_MS, wanted, retain, expect=expect))
+    _ask(cluster, line.plain[0], MembershipChangeRequested(ticket, WAIT_MS, voters=wanted, retain=retain, expect=expect))
 
 
 def _expect_members(cluster: Cluster, line: Line) -> Expectation:
@@ -654,7 +664,7 @@ KINDS = (
 """The first word of every message."""
 
 # Every public function above is a command of the scenario language. The functions below are not.
-WORDS: dict[str, Callable[[Cluster, Words], None]] = {
+COMMANDS: dict[str, Callable[[Cluster, Words], None]] = {
     name: function
     for name, function in globals().items()
     if isfunction(function) and function.__module__ == __name__ and not name.startswith("_")
@@ -663,7 +673,7 @@ WORDS: dict[str, Callable[[Cluster, Words], None]] = {
 
 def usages() -> list[tuple[str, str]]:
     """Return the usage and meaning of each command, in the order of docs/internals/scenarios.md."""
-    return [_usage(command) for command in WORDS.values()]
+    return [_usage(command) for command in COMMANDS.values()]
 
 
 def _usage(command: Callable[[Cluster, Words], None]) -> tuple[str, str]:
@@ -682,20 +692,21 @@ def perform(cluster: Cluster, line: str) -> list[str]:
     if words == ["quiet"]:
         raise ScenarioError("'quiet' needs a command after it")
     quiet = words[0] == "quiet"
-    word, *rest = words[1:] if quiet else words
-    if word not in WORDS:
-        raise ScenarioError(f"{word!r} is not a word of the scenario language{nearest(word, list(WORDS))}")
+    name, *arguments = words[1:] if quiet else words
+    if name not in COMMANDS:
+        raise ScenarioError(f"{name!r} is not a word of the scenario language{nearest(name, list(COMMANDS))}")
+    command = COMMANDS[name]
     cluster.lines = []
     earlier_flights = list(cluster.flights)
     try:
-        WORDS[word](cluster, rest)
+        command(cluster, arguments)
     except ScenarioError as error:
-        raise ScenarioError(f"{line!r}: {error}; usage: {_usage(WORDS[word])[0]}") from error
+        raise ScenarioError(f"{line!r}: {error}; usage: {_usage(command)[0]}") from error
     except (IndexError, ValueError, KeyError, ConfigError, msgspec.DecodeError) as error:
-        raise ScenarioError(f"{line!r}: {error!r}; usage: {_usage(WORDS[word])[0]}") from error
+        raise ScenarioError(f"{line!r}: {error!r}; usage: {_usage(command)[0]}") from error
     if quiet:
         return []
-    if word != "flights":
+    if name != "flights":
         cluster.lines += [f"  sent {flight}" for flight in _new_flights(cluster, earlier_flights)]
     return cluster.lines
 

@@ -86,7 +86,7 @@ def restored_from(disk: DiskImage, machine: Machine, snapshot: SnapshotMeta | No
     if snapshot is not None and not disk.holds(snapshot.last_log_id):
         disk.entries.clear()
         disk.purged = snapshot.last_log_id
-    firsts = [next(run) for _, run in groupby(disk.entries, key=lambda entry: entry.term)]
-    runs = tuple((entry.index, entry.term, entry.node_id) for entry in firsts)
+    first_of_each_term = [next(entries) for _, entries in groupby(disk.entries, key=lambda entry: entry.term)]
+    term_starts = tuple((entry.index, entry.term, entry.node_id) for entry in first_of_each_term)
     memberships = tuple(memberships_in(disk.entries))
-    return Restored(disk.hard_state, disk.purged, disk.last, runs, memberships, snapshot or NO_SNAPSHOT, machine.last)
+    return Restored(disk.hard_state, disk.purged, disk.last, term_starts, memberships, snapshot or NO_SNAPSHOT, machine.last)

@@ -5,7 +5,7 @@ answered, and with what result. An operation without an answer may have taken ef
 never. A refused operation had no effect, and is removed from the history.
 
 A client sometimes sends a write with an unknown outcome again, with the same idempotency key, until
-the outcome is known.
+the outcome is known. It gives up after a few tries, or when a try reaches a stopped node.
 Source: Jepsen (histories); dissertation 6.3 (idempotency) and 6.4 (reads).
 """
 
@@ -19,7 +19,8 @@ from raft_engine.core.events import ClientWrite, ClientWritesRequested, ReadsReq
 from raft_engine.kv.commands import Applied, Condition, ConditionFailed, encode_delete, encode_put
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.testing.sim.cluster import SimCluster
-from raft_engine.testing.sim.linearizability import Action, Operation, StaleRead, check, check_stale, remove_latest
+from raft_engine.testing.sim.linearizability import Action, Operation, StaleRead, check_stale, remove_latest
+from raft_engine.testing.sim.linearizability import check as check_linearizable
 from raft_engine.testing.sim.node import SimNode
 from raft_engine.types.ids import NodeId
 from raft_engine.types.log_id import LogId
@@ -276,7 +277,7 @@ class Clients:
         self._check_real_time_order()
         self._check_reads_against_log(writes)
         operations = [_as_operation(item) for item in self.history if item.mode != "stale"]
-        verdict = check(operations, _WORK_MAX)
+        verdict = check_linearizable(operations, _WORK_MAX)
         assert verdict.ok or verdict.undecided, f"client history: {verdict}"
 
     def _check_real_time_order(self) -> None:
@@ -292,7 +293,8 @@ class Clients:
     def _check_reads_against_log(self, writes: list[tuple[int, str, str | None]]) -> None:
         """Check that each read returned the value that its key had at the read's index.
 
-        `check_stale` also demands that the index of one reader never goes back. The stale reads of one
+        That must hold for linearizable reads too, so they are also passed to `check_stale`, as `StaleRead`.
+        That function also demands that the index of one reader never goes back. The stale reads of one
         process share a reader. Each linearizable read is a reader of its own, because
         `_check_real_time_order` checks the order of those reads.
 

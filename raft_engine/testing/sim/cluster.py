@@ -33,6 +33,11 @@ and delivers nothing after it, until it gives up the connection.
 class SimCluster(ABC):
     """The cluster that clients, operators and faults act on. `Simulation` adds these actors, and
     the nodes.
+
+    Each start of a node is a *boot*. In the handshake of a connection, a process reports its *lineage*,
+    the list of its latest boots, and its peer may refuse it (`sim/handshake.py`). A node's `handshakes`
+    is None while the node is down, and always if `Faults.exchanges_starts` is off. A running node without
+    handshakes accepts every peer and every message, and answers no probe of its address.
     """
 
     def __init__(
@@ -93,13 +98,14 @@ class SimCluster(ABC):
     # -- records -----------------------------------------------------------------------------------
 
     def note(self, what: str, detail: str) -> None:
+        """Add a line to the trace, and count it under `what`."""
         line = f"{self.now:10.2f} {what} {detail}"
         self.trace.append(line)
         self.trace_hash.update(line.encode())
         self.counters[what] = self.counters.get(what, 0) + 1
 
     def note_fault(self, serial: int, kind: str, *parts: Part, lasts_ms: float = 0.0) -> None:
-        """Record a fault that has happened, and add it to the trace."""
+        """Tell `chaos` about a fault that has happened, and add the fault to the trace."""
         self.note(kind, self.chaos.note(serial, kind, *parts, lasts_ms=lasts_ms).detail)
 
     @abstractmethod
@@ -133,10 +139,10 @@ class SimCluster(ABC):
     def any_node(self, dice: random.Random) -> SimNode:
         return self.nodes[NodeId(dice.randint(1, len(self.nodes)))]
 
-    def choose_node(self, last_leader: NodeId, chance: random.Random) -> SimNode:
+    def choose_node(self, last_leader: NodeId, dice: random.Random) -> SimNode:
         """Return the node that a client asks: the last leader that it knows, or a random node."""
-        anybody = self.any_node(chance)
-        return self.nodes[last_leader] if chance.random() < 0.5 else anybody
+        anybody = self.any_node(dice)  # drawn in either case, so that both use the random stream alike
+        return self.nodes[last_leader] if dice.random() < 0.5 else anybody
 
     def boot(self, node: SimNode) -> None:
         """Start a process on the node's disk."""
@@ -161,17 +167,28 @@ class SimCluster(ABC):
             how: The cause for the trace, by default `power` or `killed`. A node passes `crash_at_disk_call`
                 when it dies in a call to its disk. Only after that kind of crash is a restart scheduled here.
         """
-        is_at_disk_call = how == "crash_at_disk_call"
+        if how == "crash_at_disk_call":
+            self._crash_at_disk_call(node, power=power)
+        elif power:
+            self._lose_power(node)
+            self._end(node, how or "power")
+        else:
+            self._end(node, how or "killed")
+
+    def _crash_at_disk_call(self, node: SimNode, *, power: bool) -> None:
+        """End a process that has died in a call to its disk, and restart it within a second."""
         if power:
-            has_torn_write = node.lose_power(node.dice)
-            if has_torn_write:
-                self.chaos.count("torn_write")
-            if is_at_disk_call:
-                self.chaos.count("power_loss")
-        default_cause = "power" if power else "killed"
-        self._end(node, how or default_cause)
-        if is_at_disk_call and not node.under_repair:
+            self._lose_power(node)
+            # The nemesis has noted this fault only as `crash_at_disk_call`. It notes its other power losses itself.
+            self.chaos.count("power_loss")
+        self._end(node, "crash_at_disk_call")
+        if not node.under_repair:
             self.at(node.dice.random() * 1000, lambda: self.restart(node))
+
+    def _lose_power(self, node: SimNode) -> None:
+        has_torn_write = node.lose_power(node.dice)
+        if has_torn_write:
+            self.chaos.count("torn_write")
 
     def crash_for(self, node: SimNode, down_ms: float, *, power: bool) -> None:
         """Crash the node, and start it again after `down_ms`."""
@@ -183,7 +200,7 @@ class SimCluster(ABC):
         self._end(node, "stopped")
 
     def failed(self, node: SimNode, reason: str) -> None:
-        """Record that an engine has failed. An operator repairs the cause and restarts the node."""
+        """End the process of an engine that has failed, and restart it soon unless an operator is working on it."""
         self.note("engine_failed", f"{node.me} {reason}")
         self._end(node, "failed")
         if not node.under_repair:
@@ -239,8 +256,11 @@ class SimCluster(ABC):
             node.feed(PeerConnected(peer))
 
     def answers_at_address(self, node_id: NodeId, asker: SimNode) -> tuple[PeerId, Lineage, bool] | None:
-        """Return the node and boot that answer at this node's address, and whether that node runs
-        on an unconfirmed copy. Return None if no node answers.
+        """Return what `asker` learns when it probes the address of `node_id`, or None if no process answers.
+
+        Returns:
+            The peer that runs there, its lineage, and whether it runs on a copy of a data directory that
+            is not confirmed yet.
         """
         node = self.nodes[node_id]
         is_paused = self.now < node.paused_until
@@ -249,7 +269,8 @@ class SimCluster(ABC):
         is_reachable = self.network.linked(asker.node_id, node_id) and node.can_connect and asker.can_connect
         if not is_reachable:
             return None
-        return node.me, node.handshakes.boots.mine, node.handshakes.boots.is_unconfirmed()
+        boots = node.handshakes.boots
+        return node.me, boots.mine, boots.is_unconfirmed()
 
     def send(self, node: SimNode, target: PeerId, message: Message) -> None:
         """Send a message to one incarnation of a node. Drop the message if another incarnation runs there."""

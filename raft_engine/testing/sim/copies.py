@@ -14,8 +14,8 @@ The faults stay within *limits*, so that a cluster can survive them:
 - A copy is put back only while the other voters know what the copy lacks. At most a minority of the
   voters may run on copies at once, and only while every member has the incarnation of the
   configuration and an undamaged disk.
-- A copy that was taken after a clean shutdown accepts the confirmation of other such copies. So it
-  is put back only while no other node runs on a copy.
+- Copies that were taken after a clean shutdown can confirm each other, even if they all lack the same
+  writes. So such a copy is put back only while no other node lacks data.
 - All nodes continue from copies only if the copies were made when all nodes had stopped. Then
   nothing is lost, and an operator accepts them.
 - Cases that cannot be detected are left out: copies of all nodes from different moments, and a
@@ -24,7 +24,7 @@ The faults stay within *limits*, so that a cluster can survive them:
 A fenced node gets back its previous directory, if the copy has acknowledged nothing since.
 Otherwise it starts again with an empty directory.
 
-Some operators put the original directory back after a node was started on its copy. If the copy has
+Some operators *return to the original* directory after a node was started on its copy. If the copy has
 participated by then, the original is *outdated*. Only the other voters can detect that, so this fault
 waits until all of them have durably stored the boot of the copy.
 
@@ -33,10 +33,11 @@ Source: docs/internals/design.md.
 
 from __future__ import annotations
 
+import enum
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.errors import RaftError
 from raft_engine.storage.directory.data_dir import DataDir
@@ -64,6 +65,35 @@ Action = Callable[[int, random.Random], None]
 """Causes one fault, given the fault's serial and its own random numbers."""
 
 
+class _CopyPlan(NamedTuple):
+    """The random choices for one copy of a directory."""
+
+    delay_ms: float
+    """The time until the copy is put back, without the time for the writes of a `WorstMoment`."""
+    stops_first: bool
+    """Whether to try a clean shutdown before the directory is copied."""
+    wants_worst_moment: bool
+    original_returns: bool
+    """Whether the node returns to its original directory after it has run on the copy for `copy_stays_ms`."""
+    copy_stays_ms: float
+
+
+class _TakenCopy(NamedTuple):
+    """A copy of a directory. It `is_clean` if it was taken after a clean shutdown."""
+
+    saved: SavedDisk
+    is_clean: bool
+
+
+class _Remedy(enum.Enum):
+    """What an operator does with an excluded node."""
+
+    WAIT = enum.auto()
+    RETURN_TO_ORIGINAL = enum.auto()
+    ACCEPT_COPY = enum.auto()
+    EMPTY_DIRECTORY = enum.auto()
+
+
 class Copies:
     """Causes these faults, and repairs the nodes that are excluded because of them."""
 
@@ -77,7 +107,7 @@ class Copies:
         self._copy_count = 0
         self._clone_count = 0
 
-    def plan(self, may_be_put_back: Callable[[SimNode], bool]) -> list[tuple[str, float, Action]]:
+    def plan(self, may_resume_old_memory: Callable[[SimNode], bool]) -> list[tuple[str, float, Action]]:
         """Return the kinds of faults, with their rates and actions."""
         faults = self._simulation.faults
         return [
@@ -86,104 +116,113 @@ class Copies:
             ("clone", faults.clones_per_s, self._clone),
             ("undone_wipe", faults.undone_wipes_per_s, self._undo),
             ("suspension", faults.suspensions_per_s, self._suspend),
-            ("resumed_memory", faults.resumes_per_s, partial(put_leader_back, self._simulation, may_be_put_back)),
+            ("resumed_memory", faults.resumes_per_s, partial(put_leader_back, self._simulation, may_resume_old_memory)),
         ]
 
     # -- copies ------------------------------------------------------------------------------------
 
     def _copy(self, serial: int, dice: random.Random) -> None:
-        """Copy a directory now, and put the copy back later if the limits allow it then.
-
-        The dice decide whether the node is shut down before it is copied, whether a `WorstMoment` is prepared,
-        and whether the original directory returns after the node has run on the copy for a while.
-        """
+        """Copy a directory now, and put the copy back later if the limits allow it then."""
         node = self._any_node(dice)
-        delay_ms = dice.random() ** 2 * 3000
-        stops_first = dice.random() < 0.3
-        at_worst_moment = dice.random() < 0.7
-        original_returns = dice.random() < 0.5
-        copy_stays_ms = dice.choice([0, 1000, 1000]) + dice.random() * 300
+        plan = _CopyPlan(
+            delay_ms=dice.random() ** 2 * 3000,
+            stops_first=dice.random() < 0.3,
+            wants_worst_moment=dice.random() < 0.7,
+            original_returns=dice.random() < 0.5,
+            copy_stays_ms=dice.choice([0, 1000, 1000]) + dice.random() * 300,
+        )
         if not self._is_sound(node) or node.engine is None:
             return
-        leader = self._simulation.leader()
-        moment = None
-        if at_worst_moment and leader is not None and leader is not node:
-            moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
-        is_clean_copy = stops_first and self._shut_down_cleanly(node)
-        image = self._copied(node)
-        if node.engine is None:
-            self._simulation.at(dice.random() * 300, lambda: self._simulation.restart(node))
+        moment = self._begin_worst_moment(node, dice) if plan.wants_worst_moment else None
+        copy = self._take_copy(node, dice, stops_first=plan.stops_first)
 
         def put_back() -> None:
-            if not self._may_put_copy_back(node, image, is_clean_copy=is_clean_copy):
+            if not self._may_put_copy_back(node, copy):
                 if moment is not None:
                     moment.end()
                 return
-            original = self._start_on_copy(serial, node, image, is_clean_copy=is_clean_copy)
-            if original_returns and original is not None:
-                self._simulation.at(copy_stays_ms, lambda: self.put_original_back(node, image, original, dice))
+            original = self._start_on_copy(serial, node, copy)
+            if plan.original_returns and original is not None:
+                self._simulation.at(plan.copy_stays_ms, lambda: self.return_to_original(node, copy.saved, original, dice))
             if moment is not None:
                 moment.strike()
 
-        writes_ms = WORST_MOMENT_WRITES_MS if at_worst_moment else 0.0
-        self._simulation.at(delay_ms + writes_ms, put_back)
+        writes_ms = WORST_MOMENT_WRITES_MS if plan.wants_worst_moment else 0.0
+        self._simulation.at(plan.delay_ms + writes_ms, put_back)
 
-    def _may_put_copy_back(self, node: SimNode, image: SavedDisk, *, is_clean_copy: bool) -> bool:
+    def _begin_worst_moment(self, node: SimNode, dice: random.Random) -> WorstMoment | None:
+        """Cut the links and schedule the writes of a `WorstMoment`. Return None unless another node leads."""
+        leader = self._simulation.leader()
+        if leader is None or leader is node:
+            return None
+        return WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=dice.random() < 0.4)
+
+    def _take_copy(self, node: SimNode, dice: random.Random, *, stops_first: bool) -> _TakenCopy:
+        """Copy the directory of a running node. If the node is stopped for that, it restarts soon."""
+        if not stops_first:
+            return _TakenCopy(self._copied(node), is_clean=False)
+        is_clean = self._shut_down_cleanly(node)
+        saved = self._copied(node)
+        has_stopped = node.engine is None
+        if has_stopped:
+            self._simulation.at(dice.random() * 300, lambda: self._simulation.restart(node))
+        return _TakenCopy(saved, is_clean)
+
+    def _may_put_copy_back(self, node: SimNode, copy: _TakenCopy) -> bool:
         """Return whether the copy is still of the node's incarnation, and the limits allow putting it back now."""
-        if node.me != image.me or self._simulation.chaos.is_over:
+        if node.me != copy.saved.me or self._simulation.chaos.is_over:
             return False
-        return self._may_lose_data(node, as_only_node=is_clean_copy)
+        return self._may_lose_data(node, others_must_be_complete=copy.is_clean)
 
-    def _start_on_copy(self, serial: int, node: SimNode, image: SavedDisk, *, is_clean_copy: bool) -> SavedDisk | None:
-        """Record the fault, and restart the node on the copy `image`. Return the directory that the copy replaces."""
-        lost_entries = node.durable.last.index - image.durable.last.index
-        detail = f" loses {lost_entries} entries, ended in order: {is_clean_copy}"
+    def _start_on_copy(self, serial: int, node: SimNode, copy: _TakenCopy) -> SavedDisk | None:
+        """Record the fault, and restart the node on the copy. Return the directory that the copy replaces."""
+        lost_entries = node.durable.last.index - copy.saved.durable.last.index
+        detail = f" loses {lost_entries} entries, ended in order: {copy.is_clean}"
         self._simulation.note_fault(serial, "copied_directory", node.me, detail)
         self._returns.begin(node, COPIED)
-        self._put_in_place(node, image)
-        original = node.previous_disk
+        self._put_in_place(node, copy.saved)
+        original = node.original_until_confirmed
         self._simulation.boot(node)
         return original
 
-    def put_original_back(
-        self, node: SimNode, image: SavedDisk, original: SavedDisk, dice: random.Random, tries: int = 20
+    def return_to_original(
+        self, node: SimNode, copy: SavedDisk, original: SavedDisk, dice: random.Random, tries: int = 20
     ) -> None:
-        """Put back the directory that the copy `image` replaced, if the node still runs on the
-        copy.
+        """Restart the node on the `original` that `copy` has replaced, if it still runs on the copy.
 
         If the copy has participated, do it at the worst moment. If the limits do not allow that yet,
         try again up to `tries` times.
         """
         simulation = self._simulation
         leader = simulation.leader()
-        runs_on_copy = node.disk is image.disk
+        runs_on_copy = node.disk is copy.disk
         if not runs_on_copy or node.under_repair or node.broken or simulation.chaos.is_over:
             return
-        copy_has_not_participated = node.takes_no_part and node.previous_disk is original
+        copy_has_not_participated = node.takes_no_part and node.original_until_confirmed is original
         if copy_has_not_participated:
             simulation.note("original_put_back", f"{node.me} before its copy participated")
             self._restart_on_original(node, original)
-        elif leader is not None and leader is not node and self._may_put_outdated_original_back(node):
+        elif leader is not None and leader is not node and self._may_return_to_outdated_original(node):
             moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=True)
-            simulation.at(WORST_MOMENT_WRITES_MS, lambda: self._put_outdated_original_back(node, image, original, moment))
+            simulation.at(WORST_MOMENT_WRITES_MS, lambda: self._return_to_outdated_original(node, copy, original, moment))
         elif tries:
-            simulation.at(200.0, lambda: self.put_original_back(node, image, original, dice, tries - 1))
+            simulation.at(200.0, lambda: self.return_to_original(node, copy, original, dice, tries - 1))
 
-    def _put_outdated_original_back(self, node: SimNode, image: SavedDisk, original: SavedDisk, moment: WorstMoment) -> None:
-        """Put back the original although its copy has participated."""
-        runs_on_copy = node.disk is image.disk
-        if not runs_on_copy or self._simulation.chaos.is_over or not self._may_put_outdated_original_back(node):
+    def _return_to_outdated_original(self, node: SimNode, copy: SavedDisk, original: SavedDisk, moment: WorstMoment) -> None:
+        """Return to the original although its copy has participated."""
+        runs_on_copy = node.disk is copy.disk
+        if not runs_on_copy or self._simulation.chaos.is_over or not self._may_return_to_outdated_original(node):
             moment.end()
             return
         self._simulation.note("original_put_back", f"{node.me} although its copy participated")
         self._put_in_place(node, original)
-        node.outdated_disk = node.disk
+        node.stale_original_disk = node.disk
         self._simulation.boot(node)
         moment.strike()
 
-    def _may_put_outdated_original_back(self, node: SimNode) -> bool:
-        """Return whether the limits allow putting back an original whose copy has participated."""
-        return self._is_boot_known_to_all(node) and self._may_lose_data(node, as_only_node=True)
+    def _may_return_to_outdated_original(self, node: SimNode) -> bool:
+        """Return whether the limits allow a return to an original whose copy has participated."""
+        return self._is_boot_known_to_all(node) and self._may_lose_data(node, others_must_be_complete=True)
 
     def _is_boot_known_to_all(self, node: SimNode) -> bool:
         """Return whether every other member has stored the present boot of this node."""
@@ -205,7 +244,7 @@ class Copies:
             if node.engine is not None:
                 self._simulation.stop(node)
             self._put_in_place(node, self._copied(node))
-            node.previous_disk = None
+            node.original_until_confirmed = None
             self._simulation.at(dice.random() * 500, lambda node=node: self._simulation.restart(node))  # type: ignore[misc]
 
     def _copied(self, node: SimNode) -> SavedDisk:
@@ -215,15 +254,15 @@ class Copies:
             node.disk.copied_files(self._copy_count * NUMBERS_EACH), node.durable.copy(), tuple(node.unreported), node.me
         )
 
-    def _put_in_place(self, node: SimNode, image: SavedDisk) -> None:
-        """Stop the node, and replace its directory with `image`. The old one becomes its `previous_disk`."""
+    def _put_in_place(self, node: SimNode, replacement: SavedDisk) -> None:
+        """Stop the node, and replace its directory with `replacement`. The old one becomes its `original_until_confirmed`."""
         if node.engine is not None:
             self._simulation.stop(node)
         self._simulation.checks.lost.append((node.me, node.durable))
-        node.previous_disk = SavedDisk(node.disk, node.durable, tuple(node.unreported), node.me)
-        node.hold(image)
+        node.original_until_confirmed = SavedDisk(node.disk, node.durable, tuple(node.unreported), node.me)
+        node.hold(replacement)
         node.takes_no_part = True
-        self._simulation.record(node, Wiped("copied", image.durable.last), [])
+        self._simulation.record(node, Wiped("copied", replacement.durable.last), [])
 
     def _restart_on_original(self, node: SimNode, original: SavedDisk) -> None:
         """Restart a node on the directory that its copy has replaced."""
@@ -270,16 +309,20 @@ class Copies:
         self._simulation.at(lasts_ms, end)
 
     def start_clone(self, node: SimNode, *, is_image: bool) -> SimNode:
-        """Start a second process of a node at another address. Return it."""
+        """Start a second process of a node at another address, and return it.
+
+        Args:
+            is_image: Whether it runs on an image of the whole disk, which keeps the file numbers.
+        """
         self._clone_count += 1
         clone = SimNode(self._simulation, node.node_id, self._clone_count)
-        image = self._copied(node)
+        copy = self._copied(node)
         if is_image:
-            disk = node.disk.copy()
-            disk.settle()
-            image = image._replace(disk=disk)
+            disk_image = node.disk.copy()
+            disk_image.settle()
+            copy = copy._replace(disk=disk_image)
         clone.me = node.me
-        clone.hold(image)
+        clone.hold(copy)
         self._simulation.clones.append(clone)
         self._simulation.boot(clone)
         return clone
@@ -309,7 +352,7 @@ class Copies:
 
         def undo(data_dir: DataDir) -> None:
             data_dir.restore_retired(name)
-            node.forget_promises(read_hard_state(DATA, node.files)[0])
+            node.expect_empty_log(read_hard_state(DATA, node.files)[0])
 
         is_undone = self._run_offline(node, undo, "undo_refused")
         self._simulation.boot(node)
@@ -345,24 +388,36 @@ class Copies:
     def _repair(self, excluded: list[SimNode]) -> None:
         """Give each excluded node the remedy that fits, if any. At most one node gets an empty directory."""
         for node in excluded:
-            confirming = node.confirming
-            if confirming is None or node.under_repair:
-                continue
-            if confirming.is_fenced:
-                if node.previous_disk is None:
-                    self._replace_with_empty(node)
-                    return
+            remedy = self._remedy_for(node, excluded_count=len(excluded))
+            if remedy is _Remedy.RETURN_TO_ORIGINAL:
+                assert node.original_until_confirmed is not None
                 self._simulation.note("put_back", f"{node.me} gets the directory on which it ran last")
-                self._restart_on_original(node, node.previous_disk)
-            elif self._depends_on_its_copy(node) and self._has_waited_too_long(node):
-                self._accept(node)  # this copy was made while all nodes were stopped
-            elif confirming.needs_a_person or (len(excluded) > 1 and self._has_waited_too_long(node)):
+                self._restart_on_original(node, node.original_until_confirmed)
+            elif remedy is _Remedy.ACCEPT_COPY:
+                self._accept(node)
+            elif remedy is _Remedy.EMPTY_DIRECTORY:
                 self._replace_with_empty(node)
-                return
+                return  # the other nodes wait for the next `look`
+
+    def _remedy_for(self, node: SimNode, excluded_count: int) -> _Remedy:
+        """Choose the remedy for one of `excluded_count` excluded nodes."""
+        confirming = node.confirming
+        if confirming is None or node.under_repair:
+            return _Remedy.WAIT
+        if confirming.is_fenced:
+            return _Remedy.EMPTY_DIRECTORY if node.original_until_confirmed is None else _Remedy.RETURN_TO_ORIGINAL
+        if self._depends_on_its_copy(node) and self._has_waited_too_long(node):
+            # A copy without a previous directory comes from `_move`, which copies stopped nodes. So it lacks nothing.
+            return _Remedy.ACCEPT_COPY
+        if confirming.needs_a_person:  # the copy knows no voter that could confirm it
+            return _Remedy.EMPTY_DIRECTORY
+        if excluded_count > 1 and self._has_waited_too_long(node):  # the copies may be waiting for each other
+            return _Remedy.EMPTY_DIRECTORY
+        return _Remedy.WAIT
 
     def _depends_on_its_copy(self, node: SimNode) -> bool:
         """Return whether the node can get its data neither from a leader nor from its previous directory."""
-        return self._simulation.leader() is None and node.previous_disk is None
+        return self._simulation.leader() is None and node.original_until_confirmed is None
 
     def _accept(self, node: SimNode) -> None:
         """Restart a node after `accept-copy`, with which an operator declares that its copy is the newest."""
@@ -429,8 +484,12 @@ class Copies:
         """Return whether the node is free of damage, repairs and exclusion. It need not be running."""
         return not (node.under_repair or node.broken or node.is_rotten or node.needs_reboot or node.takes_no_part)
 
-    def _may_lose_data(self, node: SimNode, *, as_only_node: bool) -> bool:
-        """Return whether the limits allow the node to lose data. With `as_only_node`, no other may lack any."""
+    def _may_lose_data(self, node: SimNode, *, others_must_be_complete: bool) -> bool:
+        """Return whether the limits allow the node to lose data.
+
+        Args:
+            others_must_be_complete: Whether the loss is allowed only while no other node lacks data.
+        """
         nodes = self._simulation.nodes
         memberships = self._memberships_in_use()
         configs = [config for membership in memberships for config in membership.configs]
@@ -441,7 +500,7 @@ class Copies:
         if self._names_other_incarnation(memberships):
             return False
         minority = min((len(config) - 1) // 2 for config in configs)
-        lacking_max = min(minority, 1) if as_only_node else minority
+        lacking_max = min(minority, 1) if others_must_be_complete else minority
         lacking_already = sum(map(_may_lack_data, nodes.values()))
         return lacking_already < lacking_max
 
@@ -470,7 +529,8 @@ def _has_stored_boot(node: SimNode, peer: PeerId, boot: Boot) -> bool:
 
 def _may_lack_data(node: SimNode) -> bool:
     """Return whether a quorum cannot count on the node's data."""
-    return node.takes_no_part or node.is_put_back or node.is_outdated or _is_recovering(node)
+    leads_with_old_memory = node.has_rolled_back_memory  # see `sim/memory_rollback`
+    return node.takes_no_part or leads_with_old_memory or node.is_outdated or _is_recovering(node)
 
 
 def _is_recovering(node: SimNode) -> bool:

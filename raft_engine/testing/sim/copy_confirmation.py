@@ -104,13 +104,15 @@ class Confirming:
         answers: dict[PeerId, Recollection] = {}
         asked: set[PeerId] = set()
         awaited: set[PeerId] = set()
+        has_claimed = claimed_boot is not None
         # Learners may become voters, so they must store the claim too.
-        learners = others_to_tell(node.me, self.directory.known(own_metrics)) if claimed_boot is not None else set()
+        learners = others_to_tell(node.me, self.directory.configurations(own_metrics)) if has_claimed else set()
 
         def ask_next_batch() -> None:
-            batch = (voters_to_ask(node.me, self.directory.known(own_metrics), answers) | learners) - asked
+            voters = voters_to_ask(node.me, self.directory.configurations(own_metrics), answers)
+            batch = (voters | learners) - asked
             if not batch:
-                self._judge(own_metrics, answers, is_alone=not asked, has_claimed=claimed_boot is not None)
+                self._judge(own_metrics, answers, is_alone=not asked, has_claimed=has_claimed)
                 return
             asked.update(batch)
             awaited.update(batch)
@@ -139,7 +141,7 @@ class Confirming:
             if other.handshakes is None or claimed_boot is None:
                 answer()
             else:
-                other.handshakes.let_take_part(node.me, claimed_boot, answer)
+                other.handshakes.let_take_part(node.me, claimed_boot, answer)  # stores the claim, then answers
 
         def answer() -> None:
             if other.engine is None or other.me != peer or other.confirming is None:
@@ -172,9 +174,9 @@ class Confirming:
         verdict = self.directory.judge(own_metrics, answers)
         if verdict.outdated:
             self._fence(verdict.outdated)
-        elif verdict.hard_state is None:
+        elif verdict.hard_state is None:  # the answers do not suffice yet
             node.later(ASK_AGAIN_S * 1000, self._ask_all)
-        elif not is_alone and not has_claimed:
+        elif not is_alone and not has_claimed:  # a node that is alone has nobody to send a claim to
             self._ask_all(claimed_boot=self._data_dir.identity.boots[0])
         else:
             node.feed(CopyConfirmed(node.tickets.open(self._confirmed), verdict.hard_state))

@@ -231,10 +231,10 @@ class SimDisk:
         """
         self._take_pending(node)
 
-    def sync_partly(self, node: int, part: int) -> None:
-        """Sync only the first `1 / part` of the node's pending changes: all for 1, and half for 2."""
+    def sync_partly(self, node: int, divisor: int) -> None:
+        """Sync only the first `1 / divisor` of the node's pending changes: all for 1, and half for 2."""
         waiting = [change for change in self.pending if _is_synced_with(change, node)]
-        for change in waiting[: len(waiting) // part]:
+        for change in waiting[: len(waiting) // divisor]:
             self.durable.apply(change)
             self.pending.remove(change)
 
@@ -279,12 +279,12 @@ class SimDisk:
         other._next_node = self._next_node
         return other
 
-    def copied_files(self, first: int) -> SimDisk:
+    def copied_files(self, first_node: int) -> SimDisk:
         """Return a disk with copies of all files that are visible here. The new files are numbered
-        from `first`.
+        from `first_node`, because a file's number stands for its creation time, which differs in a copy.
         """
         other = SimDisk(capacity_bytes=self.capacity_bytes)
-        other._next_node = first
+        other._next_node = first_node
         source = self.visible
         renumbered = {ROOT: ROOT}
         named_nodes = [node for names in source.names.values() for node in names.values()]
@@ -663,7 +663,9 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
         key = hash((layout.paths_hash, contents))
         if key not in yielded_keys:
             yielded_keys.add(key)
-            yield Loss(what, disk, kept, layout.paths_hash, layout.nodes, contents, key)
+            yield Loss(
+                what=what, source=disk, kept=kept, layout=layout.paths_hash, nodes=layout.nodes, contents=contents, key=key
+            )
 
 
 def _name_changes(changes: list[Change]) -> list[Change]:
@@ -681,8 +683,9 @@ def _contents_after(contents: dict[int, bytes], changes: list[Change]) -> dict[i
 
 @lru_cache(maxsize=512)
 def _changed(content: bytes, change: Write | Cut) -> bytes:
-    """Return a file after a change. The result is cached, because losses share most changes and a
-    bytes object keeps its hash.
+    """Return a file after a change. The result is cached, because losses share most changes.
+
+    That also saves hashing: `losses` hashes every content, and a bytes object computes its hash only once.
     """
     if isinstance(change, Cut):
         return content[: change.size].ljust(change.size, b"\0")

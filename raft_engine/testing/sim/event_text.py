@@ -105,7 +105,7 @@ def message(sent: Message) -> str:
             what = f"append {_range(sent.entries)}" if sent.entries else "heartbeat"
             return f"{what} after {_id(sent.prev)}, leads T{sent.vote.term}, committed {sent.committed}"
         case AppendResponse():
-            return _answer(sent)
+            return _append_response(sent)
         case SnapshotChunk():
             upto = sent.offset + len(sent.data)
             return f"snapshot up to {_id(sent.meta.last_log_id)}, bytes {sent.offset} to {upto} of {sent.meta.size_bytes}"
@@ -121,7 +121,7 @@ def message(sent: Message) -> str:
             return f"reads need index {index}" if index else f"is no leader; node {leader} may be"
 
 
-def _answer(sent: AppendResponse) -> str:
+def _append_response(sent: AppendResponse) -> str:
     if sent.accepted:
         return f"has up to {_id(sent.matching)} (T{sent.vote.term})"
     if sent.conflict.index:

@@ -46,11 +46,12 @@ TOGETHER_MS: Final = 2000.0
 """Two faults within this time on one cluster are a pair."""
 SERIALS_EACH: Final = 1_000_000
 _FIRST_LINK_SLOT: Final = 1000
+_LINK_SLOTS_PER_SENDER: Final = 64
 _STREAMS: Final = (
     *(kind for kind in KINDS if kind not in {"clock_back", "reset"}),
-    "combined",
-    "ambush",
-    "vote_ambush",
+    "combined",  # `Faults.contests_per_s`
+    "ambush",  # `Faults.coups_per_s`
+    "vote_ambush",  # `Faults.ambush`
     "reset",
     *COUNTED_ALONE,
 )
@@ -296,7 +297,7 @@ def slot_of(stream: str) -> int:
 
 def link_slot(sender: int, receiver: int) -> int:
     """Return the slot for faults of messages from one node to another."""
-    return _FIRST_LINK_SLOT + sender * 64 + receiver
+    return _FIRST_LINK_SLOT + sender * _LINK_SLOTS_PER_SENDER + receiver
 
 
 def is_of_a_link(serial: int) -> bool:

@@ -48,6 +48,7 @@ class FileStore(MemoryStore, SendsFile):
         self._written = self.last_applied
 
     def applied(self) -> LogId:
+        """Return the last entry in the file, which may be behind `last_applied` in memory."""
         return self._written
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
@@ -71,8 +72,8 @@ class FileStore(MemoryStore, SendsFile):
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
         _, found = decode_file(self._files.read_whole(path), path)
-        # No fault yields an intact file of another entry, so that is a bug of the sender. `Damaged` would hide
-        # the bug, because the leader answers a rejection with a full snapshot.
+        # The file is intact. If it holds the state after another entry, only a bug of the sender can be the
+        # cause. `Damaged` would hide the bug, because the leader answers a rejection with a full snapshot.
         assert found == last_log_id, f"state machine safety: the state after {found} was sent as that after {last_log_id}"
         progress(1.0)
 
@@ -89,16 +90,16 @@ class FileStore(MemoryStore, SendsFile):
     def _commit(self) -> int:
         """Replace the file atomically, but not durably, and return its size."""
         files = self._files
-        data = encode_file(self)
+        encoded = encode_file(self)
         writing = self._path.with_name("writing")
         if files.exists(writing):
             files.unlink(writing)
         with open_file(files, writing, create=True) as descriptor:
-            files.pwrite(descriptor, data, 0)
+            files.pwrite(descriptor, encoded, 0)
             files.fsync(descriptor)
         files.rename(writing, self._path)
         self._written = self.last_applied
-        return len(data)
+        return len(encoded)
 
 
 def encode_file(store: MemoryStore) -> bytes:

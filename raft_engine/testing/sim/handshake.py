@@ -7,6 +7,9 @@ boot has answered at the member's address. It refuses a *stale* boot, which is o
 descend from the newest known boot (`transport/rollback_detection`). As in a real node, the known boots
 reach the disk a little later, so a crash may lose them.
 
+A boot on a copied directory is *unconfirmed* until the other voters have confirmed the copy. Only then does it
+*take part* in the cluster. Until it does, the original directory may be put back and is not stale.
+
 Source: docs/internals/design.md, rules 2 and 3; `transport/listener`, `transport/dialing`.
 """
 
@@ -38,7 +41,10 @@ class Process(Protocol):
     def feed(self, event: Event) -> None: ...
     def later(self, delay_ms: float, action: Callable[[], None]) -> None: ...
     def disk_delay(self) -> float: ...
-    def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None: ...
+    def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None:
+        """Return the peer that answers at a node's address, its lineage, and whether its boot is unconfirmed.
+        Return None if nothing answers.
+        """
 
 
 class Handshakes:
@@ -63,22 +69,30 @@ class Handshakes:
         """Connect to the process at another member's address. Return whether both sides accept each
         other.
         """
-        node = self._node
-        assert other.handshakes is not None
-        if not other.handshakes.accepts(node, self.boots.mine):
+        listener = other.handshakes
+        assert listener is not None
+        if not listener.accepts(self._node, self.lineage):
             return False
         if not self.boots.is_unconfirmed():
-            other.handshakes.boots.takes_part(node.me, self.boots.mine[0])
-        theirs = other.handshakes.boots
-        stale = self.boots.learn_unless_stale(other.me, theirs.mine, is_unconfirmed=theirs.is_unconfirmed())
-        if not stale:
-            self._stale_counts.pop(other.me, None)
-            self.boots.accepted(other.me)
-            return True
-        self._stale_counts[other.me] = self._stale_counts.get(other.me, 0) + 1
-        if self._stale_counts[other.me] >= STALE_COUNT:
-            node.feed(PeerRolledBack(other.me, stale))
-        return False
+            own_boot = self.lineage[0]
+            listener.boots.takes_part(self._node.me, own_boot)
+        return self._accepts_listener(other.me, listener)
+
+    def _accepts_listener(self, peer: PeerId, listener: Handshakes) -> bool:
+        """Learn the boot of `peer`, which has accepted this node's dial. Return False if that boot is stale."""
+        why_stale = self.boots.learn_unless_stale(peer, listener.lineage, is_unconfirmed=listener.boots.is_unconfirmed())
+        if why_stale:
+            self._count_stale_dial(peer, why_stale)
+            return False
+        self._stale_counts.pop(peer, None)
+        self.boots.accepted(peer)  # forgets that the peer has refused this node before
+        return True
+
+    def _count_stale_dial(self, peer: PeerId, why_stale: str) -> None:
+        """Count a dial that found a stale boot, and tell the core if `STALE_COUNT` dials in a row have found one."""
+        self._stale_counts[peer] = self._stale_counts.get(peer, 0) + 1
+        if self._stale_counts[peer] >= STALE_COUNT:
+            self._node.feed(PeerRolledBack(peer, why_stale))
 
     def accepts(self, dialer: Process, lineage: Lineage) -> bool:
         """Accept or refuse a connection from a process that reports `lineage`. Return whether it is accepted.
@@ -89,9 +103,9 @@ class Handshakes:
         is_unknown_boot_of_member = self._is_member(peer) and not self.boots.is_known(peer, lineage)
         if is_unknown_boot_of_member and not self._is_at_its_address(peer, lineage):
             return False
-        stale = self.boots.why_stale(peer, lineage)
-        if stale:
-            self._tell_refused(dialer, lineage, stale)
+        why_stale = self.boots.why_stale(peer, lineage)
+        if why_stale:
+            self._tell_refused(dialer, lineage, why_stale)
             return False
         self.accepted_from[peer] = dialer
         return True
@@ -99,13 +113,14 @@ class Handshakes:
     def _tell_refused(self, dialer: Process, lineage: Lineage, why: str) -> None:
         """Tell the process that reported `lineage` why it is refused.
 
-        An excluded node is muted and tells nothing, because its own knowledge may come from an older copy.
+        If this node is itself excluded from the cluster, it gives no reason (it is *muted*). It may run on an
+        older copy of its own directory, so the boots that it knows may be outdated.
         """
-        theirs = dialer.handshakes
-        if theirs is None or theirs.boots.mine != lineage:
+        dialer_handshakes = dialer.handshakes
+        if dialer_handshakes is None or dialer_handshakes.boots.mine != lineage:
             return  # the process that sent the message has ended since
         if not self.boots.is_muted():
-            theirs.boots.refused(self._node.me, why)
+            dialer_handshakes.boots.refused(self._node.me, why)
 
     @property
     def _is_wiped(self) -> bool:
@@ -126,11 +141,15 @@ class Handshakes:
         answer = self._node.ask_address(peer.node_id)
         if answer is None:
             return self._is_wiped
-        return self.boots.learn_if_at_its_address(peer, lineage, *answer)
+        answering_peer, answering_lineage, is_unconfirmed = answer
+        return self.boots.learn_if_at_its_address(peer, lineage, answering_peer, answering_lineage, is_unconfirmed)
 
     def accepts_message(self, sender: Process, lineage: Lineage, message: Message) -> bool:
-        """Return whether a message from this start of the sender is accepted. Answers must come
-        from a process to which this node has connected.
+        """Return whether a message from this boot of the sender is accepted.
+
+        An answer must come from a known boot, which is one that this node has seen at the sender's address. A request
+        is accepted if its connection is, with one exception. A wiped node lets an unknown boot connect when nothing
+        answers at the address, but it must not vote for such a boot.
         """
         if isinstance(message, RESPONSES):
             return self.boots.is_known(sender.me, lineage)
@@ -140,16 +159,17 @@ class Handshakes:
             return self.boots.is_known(sender.me, lineage)
         return True
 
-    def let_take_part(self, peer: PeerId, start: Boot, then: Callable[[], None]) -> None:
-        """Record that `peer` participates with the boot `start`, and call `then` when that is durable.
-        From now on, the directory from which that boot was copied is refused.
+    def let_take_part(self, peer: PeerId, boot: Boot, then: Callable[[], None]) -> None:
+        """Record that `peer` takes part with `boot`, and call `then` when that is durable.
+
+        If that boot runs on a copy of a directory, the original is outdated from here on, and is refused.
         """
 
         def save_and_continue() -> None:
             self._save()
             then()
 
-        self.boots.takes_part(peer, start)
+        self.boots.takes_part(peer, boot)
         self._node.later(self._node.disk_delay(), save_and_continue)
 
     def _save_soon(self) -> None:

@@ -162,38 +162,38 @@ class Checks:
         """Check a node after an event."""
         state = engine.state
         snapshot = state.snapshot.last_log_id
-        now = _Seen(state.vote.term, state.committed, state.applied.index, state.log.purged.index, snapshot.index)
+        current = _Seen(state.vote.term, state.committed, state.applied.index, state.log.purged.index, snapshot.index)
         before = self._seen_since_start(node)
         if before is None:
-            self._check_after_start(node, engine, now)
+            self._check_after_start(node, engine, current)
         else:
-            self._check_progress(node, engine, before, now)
+            self._check_progress(node, engine, before, current)
 
     def _seen_since_start(self, node: SimNode) -> _Seen | None:
         """Return the node's values at the last check, or None if its present process has not been checked."""
         start_number, seen = self._seen.get(node, (0, None))
         return seen if start_number == node.start_number else None
 
-    def _check_after_start(self, node: SimNode, engine: Engine, now: _Seen) -> None:
+    def _check_after_start(self, node: SimNode, engine: Engine, current: _Seen) -> None:
         """Check a process for the first time. Its values may be lower than those of the node's previous process."""
-        self._seen[node] = (node.start_number, now)
+        self._seen[node] = (node.start_number, current)
         if engine.state.leader is not None:
-            self._check_leader(node, engine, engine.state.leader, now.committed)
+            self._check_leader(node, engine, engine.state.leader, current.committed)
         self._record_committed(node, engine)
-        upto = min(now.committed, len(self.committed))
+        upto = min(current.committed, len(self.committed))
         self._compare_committed(node, upto - 3, upto)  # the last three entries serve as a sample
 
-    def _check_progress(self, node: SimNode, engine: Engine, before: _Seen, now: _Seen) -> None:
+    def _check_progress(self, node: SimNode, engine: Engine, before: _Seen, current: _Seen) -> None:
         """Check what a process has done since its last check."""
-        if before != now:
-            for name, old, new in zip(_Seen._fields, before, now, strict=True):
+        if before != current:
+            for name, old, new in zip(_Seen._fields, before, current, strict=True):
                 assert new >= old, f"nothing goes back: {name} of {node.me} went back from {old} to {new}"
-        self._seen[node] = (node.start_number, now)
+        self._seen[node] = (node.start_number, current)
         if engine.state.leader is not None:
             self._check_leader(node, engine, engine.state.leader, before.committed)
-        if now.committed > before.committed:
+        if current.committed > before.committed:
             self._record_committed(node, engine)
-            self._compare_committed(node, before.committed, min(now.committed, len(self.committed)))
+            self._compare_committed(node, before.committed, min(current.committed, len(self.committed)))
 
     def _compare_committed(self, node: SimNode, since: int, upto: int) -> None:
         """Check that the node's entries after `since` and up to `upto` are the committed ones, unless they are purged."""

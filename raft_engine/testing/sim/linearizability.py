@@ -164,9 +164,9 @@ class _Search:
     def __init__(self, operations: Sequence[Operation], work_max: int) -> None:
         answered = [item for item in operations if item.returned is not None]
         self.answered = sorted(answered, key=lambda item: item.called)
-        self.unanswered = sorted(_that_matter(operations, answered), key=lambda item: item.called)
+        self.unanswered = sorted(_relevant_unanswered(operations, answered), key=lambda item: item.called)
         self.all = [*self.answered, *self.unanswered]
-        self.compared = {item.expected for item in self.unanswered if item.action == "cas"}
+        self.expected_by_unanswered_cas = {item.expected for item in self.unanswered if item.action == "cas"}
         """The values that an unanswered cas expects."""
         self.call_times = [item.called for item in self.answered]
         self.work_max = work_max
@@ -177,7 +177,7 @@ class _Search:
         self.placed_bits = 0
         """The same as `placed`, as an integer that can be kept in a set."""
         self.answered_placed = 0
-        self.first = 0
+        self.first_unplaced = 0
         """Every answered operation before this position is placed."""
         self.returns = [(_end(item), number) for number, item in enumerate(self.answered)]
         """A heap of (return time, number). Placed operations are removed only when they reach its top."""
@@ -246,7 +246,7 @@ class _Search:
         self.placed_bits &= ~(1 << number)
         if number < len(self.answered):
             self.answered_placed -= 1
-            self.first = min(self.first, number)
+            self.first_unplaced = min(self.first_unplaced, number)
             heapq.heappush(self.returns, (_end(self.answered[number]), number))
 
     def _first_return(self) -> float:
@@ -260,11 +260,11 @@ class _Search:
         return return_time
 
     def _answered_candidates(self) -> list[int]:
-        """Return the unplaced answered operations that were called before any of them returned."""
-        while self.first < len(self.answered) and self.placed[self.first]:
-            self.first += 1
+        """Return the unplaced answered operations that were called no later than `_first_return`."""
+        while self.first_unplaced < len(self.answered) and self.placed[self.first_unplaced]:
+            self.first_unplaced += 1
         end = bisect_right(self.call_times, self._first_return())
-        return [number for number in range(self.first, end) if not self.placed[number]]
+        return [number for number in range(self.first_unplaced, end) if not self.placed[number]]
 
     def _candidates(self) -> list[int]:
         """Return the operations that may come next: first the answered operations, then the
@@ -292,22 +292,24 @@ class _Search:
             if write.called > first_return:
                 break
             value = _written_by(write)
-            may_be_observed = any_write_matters or value in values_read or value in self.compared
+            may_be_observed = any_write_matters or value in values_read or value in self.expected_by_unanswered_cas
             if may_be_observed and not self.placed[number]:
                 candidates.append(number)
         return candidates
 
     def explain(self, key: Hashable) -> str:
         """Return why `run` found no order: it ran out of steps, or even its longest order came to a dead end."""
-        answered = len(self.answered)
+        answered_count = len(self.answered)
         if self.undecided:
-            counts = f"{answered} operations answered, {len(self.unanswered)} open"
+            counts = f"{answered_count} operations answered, {len(self.unanswered)} open"
             return f"key {key!r}: undecided after {self.work_max} steps ({counts})"
         state: Hashable = ABSENT
         for number in self.best:
             state = _step(state, self.all[number])
-        ordered = sum(number < answered for number in self.best)
-        lines = [f"key {key!r} is not linearizable: at most {ordered} of {answered} answered operations can be ordered"]
+        ordered = sum(number < answered_count for number in self.best)
+        lines = [
+            f"key {key!r} is not linearizable: at most {ordered} of {answered_count} answered operations can be ordered"
+        ]
         if self.best:
             lines.append("the last of them:")
             lines += [f"  {self.all[number]}" for number in self.best[-5:]]
@@ -328,25 +330,25 @@ def _end(operation: Operation) -> float:
 def _step(state: Hashable, operation: Operation) -> Hashable:
     """Return what the register holds afterwards, or `_IMPOSSIBLE`."""
     action = operation.action
-    answered = operation.returned is not None
+    is_answered = operation.returned is not None
     if action == "put":
         return operation.argument
     if action == "get":
         return state if operation.result == state else _IMPOSSIBLE
     if action == "delete":
-        reports_existence = answered and operation.result is not None
+        reports_existence = is_answered and operation.result is not None
         existed = state is not ABSENT
         return _IMPOSSIBLE if reports_existence and operation.result != existed else ABSENT
-    writes = state == operation.expected
-    if not answered:
+    does_write = state == operation.expected
+    if not is_answered:
         # An unanswered cas that does not write has no effect, so placing it here would gain nothing.
-        return operation.argument if writes else _IMPOSSIBLE
-    if writes != operation.result:
+        return operation.argument if does_write else _IMPOSSIBLE
+    if does_write != operation.result:
         return _IMPOSSIBLE
-    return operation.argument if writes else state
+    return operation.argument if does_write else state
 
 
-def _that_matter(operations: Sequence[Operation], answered: Sequence[Operation]) -> list[Operation]:
+def _relevant_unanswered(operations: Sequence[Operation], answered: Sequence[Operation]) -> list[Operation]:
     """Return the unanswered operations that can influence an answer.
 
     An unanswered read has no influence. An unanswered write has influence only if a read saw its value

@@ -89,7 +89,7 @@ def _save(node: SimNode, leading: LeaderState) -> _SavedLeader:
     disk = node.disk.copy()
     disk.settle()
     return _SavedLeader(
-        image=SavedDisk(disk, node.durable.copy(), (), node.me),
+        image=SavedDisk(disk, node.durable.copy(), unreported=(), me=node.me),
         leading=copy.deepcopy(leading),
         start_number=node.start_number,
         membership_id=node.state.effective.log_id,
@@ -118,7 +118,7 @@ def _restore(simulation: SimCluster, node: SimNode, saved: _SavedLeader) -> None
     A new process stands in for the resumed one. It gets the saved leadership before its first event.
     """
     simulation.stop(node)
-    node.hold(saved.image)
+    node.hold(saved.image)  # replaces the disk
     simulation.record(node, Wiped("rolled_back", saved.image.durable.last), [])
     node.set_clock(node.rate, jump_ms=saved.clock_ms - node.clock())
     simulation.void_leases()
@@ -127,17 +127,20 @@ def _restore(simulation: SimCluster, node: SimNode, saved: _SavedLeader) -> None
         return
     _lead_on(node, saved.leading)
     if node.handshakes is not None:
-        node.handshakes.lineage = saved.lineage  # the node continues with the same boot
+        node.handshakes.lineage = saved.lineage  # its peers must not see a new start
     node.begin(restored)
     simulation.reconnect_all()
 
 
 def _is_quiet(node: SimNode, leading: LeaderState) -> bool:
-    """Return whether the memory contains no waiting request and no write is pending. The callers of
-    such requests would not exist after the restore.
+    """Return whether the leader has no write, transfer, change of members or other request in progress.
+    The callers of such requests would not exist after the restore.
     """
     has_callers = leading.reads or leading.waiting_reads or leading.held_writes or leading.heartbeats or leading.barriers
-    return leading.transfer is None and not (node.unreported or leading.changes or has_callers)
+    has_pending_write = bool(node.unreported)
+    is_changing_members = bool(leading.changes)
+    is_transferring = leading.transfer is not None
+    return not (has_callers or has_pending_write or is_changing_members or is_transferring)
 
 
 def _lead_on(node: SimNode, leading: LeaderState) -> None:
@@ -148,4 +151,4 @@ def _lead_on(node: SimNode, leading: LeaderState) -> None:
     state.vote = state.flushed_vote = leading.vote
     for progress in leading.progress.values():
         progress.connected = False
-    node.is_put_back = True
+    node.has_rolled_back_memory = True

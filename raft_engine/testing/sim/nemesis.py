@@ -76,7 +76,8 @@ class Nemesis:
         self._copies = copies
         self._simulation = simulation
         self._any_node = simulation.any_node
-        self._ambushes = simulation.chaos.stream("ambush")
+        self._vote_ambushes = simulation.chaos.stream("ambush")
+        """The random stream of the method `ambush`, which has nothing to do with the row "ambush" in `begin`."""
 
     def begin(self) -> None:
         faults = self._simulation.faults
@@ -104,6 +105,7 @@ class Nemesis:
             ("rejoin_planned", faults.rejoins_per_s, self._rejoin),
             ("rejoin_blank", faults.losses_per_s, self._lose),
             ("membership_change", faults.changes_per_s, self._change),
+            # These two names differ from their actions. Renaming them would change the runs of existing seeds.
             ("combined", faults.contests_per_s, self._contest),
             ("ambush", faults.coups_per_s, self._coup),
             *self._copies.plan(self.may_be_put_back),
@@ -161,11 +163,15 @@ class Nemesis:
         node has noticed. This is called for every `SaveHardState`.
         """
         simulation = self._simulation
-        if simulation.chaos.is_over or simulation.faults.ambush == 0 or self._ambushes.random() >= simulation.faults.ambush:
+        if (
+            simulation.chaos.is_over
+            or simulation.faults.ambush == 0
+            or self._vote_ambushes.random() >= simulation.faults.ambush
+        ):
             return
-        delay = self._ambushes.random() * 10
-        down_ms = self._ambushes.random() * 50
-        power = self._ambushes.random() < 0.7
+        delay = self._vote_ambushes.random() * 10
+        down_ms = self._vote_ambushes.random() * 50
+        power = self._vote_ambushes.random() < 0.7
         start_number = node.start_number
         serial = simulation.chaos.due(slot_of("vote_ambush"))
         if serial is None:
@@ -416,7 +422,8 @@ class Nemesis:
         self._simulation.note_fault(serial, "transfer", node.me, f" to {to}")
         self._operators.ask(node, lambda ticket: TransferLeaderRequested(ticket, to, 500.0))
         if is_cut:  # the new leader is cut off at the same time
-            self._simulation.at(700.0, self._simulation.network.close(both_ways(to, [node.me.node_id])))
+            repair = self._simulation.network.close(both_ways(to, [node.me.node_id]))
+            self._simulation.at(700.0, repair)
 
     def _snapshot_and_purge(self, serial: int, dice: random.Random) -> None:
         node = self._any_node(dice)
@@ -468,7 +475,7 @@ class Nemesis:
                 simulation.at(1500.0, lambda: simulation.restart(leader))
 
         simulation.at(dice.random() * 500, cut_off)
-        simulation.at(2500.0, repair)
+        simulation.at(2500.0, repair)  # in case the leader is not killed
         simulation.at(200.0, lambda: self._operators.rejoin(node, leader, kill_leader, dice))
 
     def _lose(self, serial: int, dice: random.Random) -> None:

@@ -24,7 +24,7 @@ class _Link:
     """One direction between two nodes.
 
     Attributes:
-        slot: The slot in which `Chaos` numbers the faults of this direction.
+        slot: The number that identifies this direction to `Chaos`, which counts its faults separately.
     """
 
     chance: random.Random
@@ -53,6 +53,7 @@ class SimNetwork:
             return
         link = self._link(sender, receiver)
         wire = self.wires.get((sender, receiver))
+        # The cube makes most delays short, and a few long.
         delay = link.chance.random() ** 3 * faults.delay_ms_max if wire is None else wire.carry(message, self._clock())
         if self._chaos.is_over:
             self._at(delay, arrive)

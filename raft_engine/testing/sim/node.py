@@ -5,7 +5,7 @@ The disk outlives the process. What threads do in a real node happens here at se
 batch is written, synced later, and reported later still. So a crash may come between any two of
 these steps, or at any single disk call.
 
-The log is written by the same code as in production (`LogWorker._perform`). The real `Dispatcher`
+The log is written by the same code as in production (`log_worker.perform`). The real `Dispatcher`
 distributes commands, and the real `ApplyWorker` applies entries.
 Source: FoundationDB simulation; TigerBeetle VOPR.
 """
@@ -71,16 +71,22 @@ SEGMENT_BYTES: Final = 4096
 CACHE_BYTES: Final = 8192
 """The size of the entry cache. It is small, so that older entries must be read from the log."""
 READ_MS_MAX: Final = 2.0
-_ONLY_SYNCS_FAIL: Final = errno.EBADF
-"""The argument of `SimNode.break_disk` for a disk that reads and writes, but whose syncs fail with EIO."""
-_FAILING_CALLS: Final = {
-    errno.EIO: {"pread", "pwrite", "fdatasync", "fsync"},
-    errno.ENOSPC: {"pwrite"},
-    _ONLY_SYNCS_FAIL: {"fdatasync", "fsync"},
-}
-"""The calls that fail for each argument of `SimNode.break_disk`."""
 _NO_INCARNATION: Final = Incarnation("")
 _TICKED: Final = Ticked()
+
+
+class _DiskFault(NamedTuple):
+    """The calls that fail on a faulty disk, and the errno with which they fail."""
+
+    failing_calls: frozenset[str]
+    error_number: int
+
+
+_BROKEN: Final = _DiskFault(frozenset({"pread", "pwrite", "fdatasync", "fsync"}), errno.EIO)
+_FULL: Final = _DiskFault(frozenset({"pwrite"}), errno.ENOSPC)
+_ONLY_SYNCS_FAIL: Final = _DiskFault(frozenset({"fdatasync", "fsync"}), errno.EIO)
+_FAULT_BY_LABEL: Final = {errno.EIO: _BROKEN, errno.ENOSPC: _FULL, errno.EBADF: _ONLY_SYNCS_FAIL}
+"""The faults that `SimNode.break_disk` can cause. A key only selects the fault, which has its own errno."""
 
 
 class ProcessEnds(BaseException):
@@ -184,15 +190,18 @@ class SimNode:
 
     takes_no_part = False
     """Whether the node is excluded, because it is fenced or runs on an unconfirmed copy of its directory."""
-    is_put_back = False
-    """Whether the node continues to lead with an older memory (`sim/memory_rollback`)."""
-    outdated_disk: SimDisk | None = None
-    """The original disk, if it was put back after its copy had participated. It lacks what the node
-    acknowledged on the copy, and the node cannot detect that.
+    has_rolled_back_memory = False
+    """Whether the process was reset to an earlier image of its memory, as when a snapshot of a virtual
+    machine is restored (`sim/memory_rollback`). It still leads, but has forgotten entries that it wrote. So
+    the checks of the node and of its log are skipped until it restarts.
     """
-    previous_disk: SavedDisk | None = None
-    """The directory that a copy has replaced. It is kept until the copy is confirmed, because until
-    then the node can return to it without losing anything.
+    stale_original_disk: SimDisk | None = None
+    """The original disk, if the node returned to it after it had participated on a copy. This disk lacks
+    what the node acknowledged on the copy, and the node cannot detect that.
+    """
+    original_until_confirmed: SavedDisk | None = None
+    """The original disk, while the node runs on a copy that is not confirmed yet. During that time, the
+    node can return to this disk without losing anything.
     """
 
     def __init__(self, simulation: World, node_id: NodeId, clone: int = 0) -> None:
@@ -213,6 +222,7 @@ class SimNode:
         """
         self.confirming: Confirming | None = None
         """The object that gets a copied directory confirmed. It exists whenever `handshakes` does."""
+        # The next three attributes are the checks' model of the log. The engine never reads them.
         self.view = DiskImage()
         """The content of the log, durable or not, according to the core's commands."""
         self.durable = DiskImage()
@@ -250,7 +260,7 @@ class SimNode:
         self._last_post_at = 0.0  # when the latest posted event is due; no later one may overtake it
         self._die_at_call: int | None = None  # the number of disk calls until the process dies
         self._die_of_power = False
-        self._disk_error: int | None = None
+        self._disk_fault: _DiskFault | None = None
         self.open_process()
 
     @property
@@ -271,15 +281,19 @@ class SimNode:
 
     @property
     def is_outdated(self) -> bool:
-        return self.disk is self.outdated_disk
+        return self.disk is self.stale_original_disk
 
     def forget_copy(self) -> None:
         """Let the node participate, and forget the directory that a copy has replaced."""
         self.takes_no_part = False
-        self.previous_disk = None
+        self.original_until_confirmed = None
 
     def ask_address(self, node_id: NodeId) -> tuple[PeerId, Lineage, bool] | None:
-        """Probe the address of another node; see `SimCluster.answers_at_address`."""
+        """Probe the address of another node; see `SimCluster.answers_at_address`.
+
+        Returns:
+            Who answers there, its boots, and whether it runs on an unconfirmed copy. None if no process answers.
+        """
         return self.simulation.answers_at_address(node_id, self)
 
     # -- time --------------------------------------------------------------------------------------
@@ -345,17 +359,14 @@ class SimNode:
         """Return whether the process has a file descriptor for one more connection."""
         return self.descriptors is None or not self.descriptors.are_used_up
 
-    def break_disk(self, number: int) -> None:
-        """Let disk calls fail with the errno `number` until the node is started again.
-
-        EBADF is only a label for a disk on which nothing but the syncs fail. They fail with EIO.
-        """
-        self._disk_error = number
-        self.needs_reboot = number == errno.EIO and self.dice.random() < 0.5
+    def break_disk(self, label: int) -> None:
+        """Give the disk one of the faults in `_FAULT_BY_LABEL`, until the node is started again."""
+        self._disk_fault = _FAULT_BY_LABEL[label]
+        self.needs_reboot = self._disk_fault is _BROKEN and self.dice.random() < 0.5
 
     def repair(self) -> None:
         """Repair the machine. The data on its disk stay as they are."""
-        self._die_at_call = self._disk_error = None
+        self._die_at_call = self._disk_fault = None
         self.paused_until = self.slow_until = self.drops_large_until = self.stalled_until = 0.0
         self.under_repair = False
 
@@ -364,9 +375,9 @@ class SimNode:
             self._die_at_call -= 1
             if self._die_at_call <= 0:
                 raise ProcessEnds
-        if self._disk_error is not None and call in _FAILING_CALLS[self._disk_error]:
-            number = errno.EIO if self._disk_error == _ONLY_SYNCS_FAIL else self._disk_error
-            raise OSError(number, os.strerror(number), str(path))
+        fault = self._disk_fault
+        if fault is not None and call in fault.failing_calls:
+            raise OSError(fault.error_number, os.strerror(fault.error_number), str(path))
 
     def lose_power(self, dice: random.Random) -> bool:
         """Cut the power, and keep a random part of the unsynced data. Return whether a write was torn."""
@@ -439,7 +450,7 @@ class SimNode:
 
     def create_directory(self) -> None:
         """Create an empty data directory with a new incarnation. No fault happens meanwhile."""
-        self._die_at_call = self._disk_error = None
+        self._die_at_call = self._disk_fault = None
         with closing(self.open(stores=False)) as data_dir:
             self.me = PeerId(self.node_id, data_dir.identity.incarnation)
 
@@ -460,23 +471,32 @@ class SimNode:
         if self.needs_reboot:
             self.lose_power(self.dice)
             self.needs_reboot = False
-        self._disk_error = None
-        self.is_put_back = False
+        self._disk_fault = None
+        self.has_rolled_back_memory = False
         self.open_process()
         try:
-            return self._start()
+            return self._recover_and_create_engine()
         except ProcessEnds:
             self.simulation.crash(self, power=self._die_of_power, how="crash_at_disk_call")
         except (RaftError, OSError) as error:
             self.broken = f"{type(error).__name__}: {error}"
-            # A state machine on disk may prevent a start only if a fault has corrupted the disk.
-            is_store_refused = self.simulation.faults.durable_share > 0 and "the state machine" in self.broken
-            if is_store_refused and not self.is_rotten:
-                self.simulation.violated(f"durability: {self.me} does not start: {error}")
+            self._check_failed_start(error)
             self.disk.kill()
         return None
 
-    def _start(self) -> Restored:
+    def _check_failed_start(self, error: RaftError | OSError) -> None:
+        """Report a violation if a state machine on disk has prevented the start, although no fault altered its data.
+
+        Such a state machine must survive every crash. Other failures are not judged here: they leave the
+        node `broken`, for the simulated operator to repair.
+        """
+        may_have_store_on_disk = self.simulation.faults.durable_share > 0
+        # The errors of `FileStore` name what it was doing, such as "opening the state machine".
+        has_store_failed = may_have_store_on_disk and "the state machine" in self.broken
+        if has_store_failed and not self.is_rotten:
+            self.simulation.violated(f"durability: {self.me} does not start: {error}")
+
+    def _recover_and_create_engine(self) -> Restored:
         self.data_dir = data_dir = self.open(stores=False)
         self.me = PeerId(self.node_id, data_dir.identity.incarnation)
         data_dir.open_stores()
@@ -568,7 +588,7 @@ class SimNode:
         self.unreported = deque(held.unreported)
         self.open_process()
 
-    def forget_promises(self, hard_state: HardState) -> None:
+    def expect_empty_log(self, hard_state: HardState) -> None:
         """Record that the log was removed, so that the next start is expected to find only `hard_state`."""
         self.durable = DiskImage(hard_state)
         self.view = self.durable.copy()
@@ -623,7 +643,7 @@ class SimNode:
         if commands:
             self._carry_out(commands)
         is_still_running = self.engine is engine  # the commands may have ended the process
-        if is_still_running and not self.is_put_back:  # a leader with an older memory is exempt from the checks
+        if is_still_running and not self.has_rolled_back_memory:
             self.simulation.checks.node(self, engine)
 
     def _fence_and_fail(self, why: str) -> None:
@@ -651,7 +671,7 @@ class SimNode:
             return
         for command in commands:
             if isinstance(command, LogCommand):
-                if not self.is_put_back:
+                if not self.has_rolled_back_memory:
                     self.simulation.checks.log_changes(self, command)
                 self.view.do(command)
                 self.unreported.append(command)

@@ -37,6 +37,8 @@ from raft_engine.types.outcomes import BarrierOutcome, Outcome, TriggerOutcome
 
 GIVE_UP_MS = 3000.0
 LOOK_EVERY_MS = 400.0
+_NO_EXPIRY_MS = 0.0
+"""The `ttl_ms` of a permission that has no time limit."""
 
 
 class Operators:
@@ -123,12 +125,12 @@ class Operators:
         try:
             data_dir = node.open(stores=False)
             data_dir.wipe(barrier, "rejoin")
-            node.forget_promises(read_hard_state(DATA, node.files)[0])
+            node.expect_empty_log(read_hard_state(DATA, node.files)[0])
             data_dir.close()
         except (RaftError, OSError, ProcessEnds) as error:
             # The next start completes the wipe, or finds that it had not begun.
             self._simulation.note("wipe_interrupted", f"{node.me} {error}")
-            node.forget_promises(node.durable.hard_state)
+            node.expect_empty_log(node.durable.hard_state)
         else:
             self._returns.begin(node, PLANNED)
             self._simulation.note("wipe", f"{node.me} until {barrier}")
@@ -150,7 +152,7 @@ class Operators:
         node.start_number += 1
         node.disk = SimDisk()
         node.open_process()
-        node.forget_promises(HardState())
+        node.expect_empty_log(HardState())
         node.needs_reboot = False
         node.under_repair = False
         node.forget_copy()
@@ -160,6 +162,7 @@ class Operators:
         started_ms = dice.random() * 1000
         permitted_ms = dice.random() * 3000
         if is_member:
+            # The node is blank either way. `BY_HAND` counts the returns that begin without a permission.
             is_permitted_before_start = permitted_ms < started_ms
             self._returns.begin(node, BLANK if is_permitted_before_start else BY_HAND)
         simulation.at(started_ms, lambda: simulation.restart(node))
@@ -176,7 +179,7 @@ class Operators:
         for peer in sorted(leader.state.membership.members()):
             has_new_incarnation = self._simulation.nodes[peer.node_id].me != peer
             if has_new_incarnation or peer in fenced:
-                self.ask(leader, partial(AllowNextRevertRequested, to=peer.node_id, allow=True, ttl_ms=0.0))
+                self.ask(leader, partial(AllowNextRevertRequested, to=peer.node_id, allow=True, ttl_ms=_NO_EXPIRY_MS))
 
     # -- members -----------------------------------------------------------------------------------
 
@@ -229,19 +232,20 @@ class Operators:
                 self._repair(node, leader)
 
     def _replace_broken_non_members(self, earlier_leader: SimNode | None) -> None:
-        """Give a blank directory to each node that does not start and is not a member, which is safe at any time.
-
-        A repair may have changed the leader since `earlier_leader` was found. So a node is left alone if either
-        leader knows it, or if no node leads.
-        """
+        """Give a blank directory to each node that does not start and is not a member, which is safe at any time."""
         for node in self._simulation.nodes.values():
-            if not node.broken or node.under_repair:
-                continue
-            if earlier_leader is not None and _is_known(earlier_leader, node):
-                continue
-            leader = self._simulation.leader()
-            if leader is not None and not _is_known(leader, node):
+            if node.broken and not node.under_repair and self._is_surely_no_member(node, earlier_leader):
                 self.lose(node, self._chance)
+
+    def _is_surely_no_member(self, node: SimNode, earlier_leader: SimNode | None) -> bool:
+        """Return whether there is a leader, and neither it nor `earlier_leader` knows the node.
+
+        A repair may have changed the leader since `earlier_leader` was found.
+        """
+        if earlier_leader is not None and _is_known(earlier_leader, node):
+            return False
+        leader = self._simulation.leader()
+        return leader is not None and not _is_known(leader, node)
 
     def _repair(self, node: SimNode, leader: SimNode) -> None:
         """Bring back a member that does not start: mostly by `rejoin` if that is possible, and otherwise by `lose`."""
@@ -268,10 +272,15 @@ class Operators:
 
 
 def _is_healthy(node: SimNode) -> bool:
+    """Return whether the node is free of simulated faults that put its data in doubt.
+
+    A *rotten* node has altered data on its disk. A node that *takes no part* is fenced or runs on an
+    unconfirmed copy. One that is *put back* has an older memory, and an *outdated* one has an older disk.
+    """
     is_damaged = node.under_repair or node.broken or node.is_rotten
-    is_set_back = node.takes_no_part or node.is_put_back or node.is_outdated
+    may_run_on_old_data = node.takes_no_part or node.has_rolled_back_memory or node.is_outdated
     recovers = node.durable.hard_state.recovery or node.view.hard_state.recovery
-    return not (is_damaged or is_set_back or recovers)
+    return not (is_damaged or may_run_on_old_data or recovers)
 
 
 def _fenced_by(leader: SimNode) -> set[PeerId]:

@@ -2,7 +2,7 @@
 
 A node is back when the leader counts it again under its current incarnation, and when everything
 that was committed before it left is durable on the node. If the node loses its data again before
-that, its count starts over.
+that, it is tracked anew from that loss.
 """
 
 from __future__ import annotations
@@ -53,10 +53,10 @@ class Returns:
         leader = self._simulation.leader()
         if leader is None or not self._away:
             return
-        for number, away in sorted(self._away.items()):
-            node = self._simulation.nodes[number]
+        for node_id, away in sorted(self._away.items()):
+            node = self._simulation.nodes[node_id]
             if _is_back(node, leader, away.must_hold):
-                del self._away[number]
+                del self._away[node_id]
                 self.completed[away.way] += 1
                 self._simulation.note("back", f"{node.me} after: {away.way}")
 

@@ -40,9 +40,11 @@ _LANE: Final = 8
 """The greatest width of a lane, which is the column of one node."""
 _ROLES: Final = {ServerState.LEADER: "L", ServerState.CANDIDATE: "C"}
 _SENT_AWAY: Final = {"answers: not_leader", "answers: no_leader"}
-"""The effects of a client's request that was only sent to another node. Such a request gets no row."""
+"""The effects of a client's request that was only sent to another node, as `event_text.done` words them.
+Such a request gets no row.
+"""
 _DOWN: Final = "."
-_LOSSES: Final = {
+_MESSAGE_FAULTS: Final = {
     "drop": "fault: a message is lost",
     "duplicate": "fault: a message is doubled",
     "reorder": "fault: a message is late",
@@ -104,14 +106,12 @@ class Recorder:
         effects = [*self._note_changes(node), *event_text.done(commands)]
         if isinstance(event, MessageReceived):
             source = event.sender.node_id
-            is_news = bool(effects) or not _is_routine(event.message)
             cause = self._describe_arrival(source, node.node_id, event.message, now)
         else:
             source = None
             cause = event_text.notice(node, event)
-            is_news = _is_news(event, cause, effects)
         self._note_sent(node.node_id, commands, now)
-        if is_news:
+        if _deserves_row(event, cause, effects):
             text = "; ".join([part for part in (cause, *effects) if part])
             self.rows.append(Row(now, node.node_id, text, dict(self._roles), source))
         else:
@@ -187,6 +187,17 @@ def _key(source: NodeId, target: NodeId, sent: Message | ReplicateEntries) -> ob
     return source, target, id(sent)
 
 
+def _deserves_row(event: Notice, cause: str, effects: list[str]) -> bool:
+    """Return whether a step gets a row. `cause` is the text of the event itself."""
+    if isinstance(event, MessageReceived):
+        return bool(effects) or not _is_routine(event.message)
+    if isinstance(event, LogIoFlushed):
+        return bool(effects)
+    if isinstance(event, ClientWritesRequested | ReadsRequested):
+        return any(effect not in _SENT_AWAY for effect in effects)
+    return bool(effects or cause)
+
+
 def _is_routine(message: Message) -> bool:
     """Return whether a message may be left out if it changes nothing."""
     if isinstance(message, AppendRequest):
@@ -221,7 +232,7 @@ def _row_of(fault: Happened, steps: Sequence[Row]) -> Row:
     roles = next((row.roles for row in reversed(steps) if row.at_ms <= fault.at), steps[0].roles)
     match fault.parts:
         case [Direction(source, target), *rest]:
-            text = "".join(map(str, [_LOSSES.get(fault.kind, fault.kind), *rest]))
+            text = "".join(map(str, [_MESSAGE_FAULTS.get(fault.kind, fault.kind), *rest]))
             return Row(fault.at, target, text, roles, source, lost=fault.kind == "drop")
         case _:
             return Row(fault.at, None, f"fault: {event_text.fault(fault)}", roles)
@@ -235,15 +246,6 @@ def _lines(row: Row, ids: Sequence[NodeId], lane_width: int, width: int) -> Iter
     yield f"{row.at_ms:10.1f}  {lanes}{pieces[0]}"
     for piece in pieces[1:]:
         yield f"{'':{_TIME_WIDTH}}{marks}  {piece}"[:width]
-
-
-def _is_news(event: Notice, cause: str, effects: list[str]) -> bool:
-    """Return whether an event other than a message gets a row. `cause` is the text of the event itself."""
-    if isinstance(event, LogIoFlushed):
-        return bool(effects)
-    if isinstance(event, ClientWritesRequested | ReadsRequested):
-        return any(effect not in _SENT_AWAY for effect in effects)
-    return bool(effects or cause)
 
 
 def _lanes(row: Row, ids: Sequence[NodeId], lane_width: int) -> str:

@@ -24,7 +24,7 @@ LATENCIES_MS: Final = (1.0, 40.0, 125.0)
 ELECTION_MS: Final = 10_000.0
 """How long it may take until a new leader has committed an entry."""
 ELECTION_WITHOUT_PRE_VOTE_MS: Final = 30_000.0
-"""Without pre-votes, each voter may depose a new leader before it has learned to wait."""
+"""Without pre-votes, each voter may depose new leaders until that voter's backoff has made its rounds long enough."""
 ABSENCE_MS: Final = 3000.0
 """How long a follower stays down, so that it falls behind."""
 CATCH_UP_MS: Final = 8000.0
@@ -117,7 +117,7 @@ class Slowness:
             if leadership is None or leader.leading is not leadership:
                 return True  # without pre-votes, a follower that waits for a request may depose the leader
             if follower.me not in leadership.progress:
-                return True
+                return True  # the follower was removed from the cluster
             violation = _catch_up_violation(follower, wire, simulation.now)
             if violation is not None:
                 self._fail_unless_excused(violation)
@@ -129,10 +129,14 @@ class Slowness:
 
         self._end_when(is_over, follower)
 
-    def _fail_unless_excused(self, what: str) -> None:
-        """Fail the run, unless it has other faults, which may rightly cause delays and repeated messages."""
+    def _fail_unless_excused(self, violation: str) -> None:
+        """Fail the run, unless it has other faults, which may rightly cause delays and repeated messages.
+
+        Args:
+            violation: The name of the broken guarantee (see `sim/failure`), a colon, and what has happened instead.
+        """
         if all(fault.kind in SLOW_KINDS for fault in self._simulation.chaos.happened):
-            self._simulation.violated(what)
+            self._simulation.violated(violation)
 
     def _end_when(self, is_over: Callable[[], bool], stopped: SimNode) -> None:
         """Make everything fast again, and start the stopped node, once the episode is over."""

@@ -1,7 +1,7 @@
 """Faults under which a node answers but makes no progress, and the check that writes resume.
 
-One such fault happens at a time, and it mostly outlasts the time that the check allows. So the end of
-the fault cannot hide a cluster that has only waited.
+One such fault happens at a time. Most faults last longer than the check allows, so a cluster that just
+waits for the fault to end fails the check.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ class Stalls:
         if leader is None or simulation.now < self._until or simulation.network.cut:
             return
         kind = dice.choice(STALL_KINDS)
-        lasts_ms = min(1.1, dice.uniform(0.2, 4.0)) * self._allowed_ms  # mostly just longer than the check allows
+        share_of_allowed = min(1.1, dice.uniform(0.2, 4.0))  # three draws in four reach the cap of 1.1
+        lasts_ms = share_of_allowed * self._allowed_ms
         sick = self._choose_sick_nodes(kind, leader, dice)
         self._until = simulation.now + lasts_ms
         simulation.note_fault(serial, kind, [node.node_id for node in sick], f" for {lasts_ms:.0f} ms")
@@ -59,21 +60,21 @@ class Stalls:
             return [leader]
         return [dice.choice(nodes)]
 
-    def _check(self, sick: list[SimNode], acknowledged: int, since: float) -> None:
+    def _check(self, sick: list[SimNode], writes_before: int, since: float) -> None:
         """Until the fault ends, require a write within the allowed time while a healthy majority exists.
 
-        The allowed time counts from `since`, when `acknowledged` writes had succeeded.
+        The allowed time counts from `since`, when `writes_before` writes had succeeded.
         """
         simulation = self._simulation
         write_is_required = self._has_healthy_majority(sick) and not simulation.chaos.is_over
-        has_new_write = len(self._clients.acknowledged) > acknowledged
+        has_new_write = len(self._clients.acknowledged) > writes_before
         if has_new_write or not write_is_required:  # the allowed time begins again
-            acknowledged = len(self._clients.acknowledged)
+            writes_before = len(self._clients.acknowledged)
             since = simulation.now
         if simulation.now - since > self._allowed_ms:
             simulation.violated(f"progress: no write succeeded for {self._allowed_ms:.0f} ms, despite a healthy majority")
         if simulation.now + CHECK_EVERY_MS < self._until:
-            simulation.at(CHECK_EVERY_MS, lambda: self._check(sick, acknowledged, since))
+            simulation.at(CHECK_EVERY_MS, lambda: self._check(sick, writes_before, since))
 
     def _has_healthy_majority(self, sick: list[SimNode]) -> bool:
         """Return whether the nodes that run and are not sick form a quorum, in the membership of any of them."""

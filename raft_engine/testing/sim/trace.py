@@ -46,7 +46,7 @@ _SUFFIXES: Final = "abcdefghijklmnopqrstuvwxyz"
 
 @dataclass(frozen=True)
 class After:
-    """The state of a node after an event.
+    """The state of a node after an event, which is also its state before the next event.
 
     Attributes:
         known_to_lead: Whether the node knows that the node it voted for has won the term.
@@ -90,7 +90,8 @@ class Line:
 class _Watched:
     """One incarnation of a node, as far as it was recorded."""
 
-    after: After
+    last_seen: After
+    """The state after the last event that was recorded."""
     outstanding: deque[IoId] = field(default_factory=deque)
     """The writes that are not durable yet."""
     installing_term: int = 0
@@ -134,7 +135,7 @@ class TraceRecorder:
         if self.is_over or isinstance(notice, Died | MadeDurable):
             return
         if isinstance(notice, Wiped):
-            self.is_over = notice.how != "blank"
+            self.is_over = notice.how != "blank"  # the specification covers no other kind of wipe
         elif isinstance(notice, Booted):
             self._booted(node, notice.restored, commands)
         elif node.engine is not None:
@@ -162,14 +163,14 @@ class TraceRecorder:
     def _handled(self, me: PeerId, state: RaftState, event: Event, commands: list[Command]) -> None:
         """Record the lines for an event that the core has handled."""
         watched = self._watched[me]
-        before = watched.after
+        before = watched.last_seen
         lines = [
             *self._event_steps(me, state, event, commands, watched),
             *self._further_steps(me, state, before, event, commands),
         ]
         watched.outstanding.extend(command.io_id for command in commands if isinstance(command, LogCommand))
         after = replace(after_of(state), pending=len(watched.outstanding))
-        watched.after = after
+        watched.last_seen = after
         has_changed = after != before
         if not lines:
             if has_changed:
@@ -196,9 +197,10 @@ class TraceRecorder:
         sender, message = event.sender, event.message
         if isinstance(message, VoteRequest) and _is_granted(state, sender, message, commands):
             return [_grant_step(server, self.name(sender), message)]
-        if isinstance(message, AppendRequest) and _follows(state, watched.after, sender, message):
+        if isinstance(message, AppendRequest) and _follows(state, watched.last_seen, sender, message):
             return [_append_step(server, message)]
-        if isinstance(message, SnapshotChunk) and _follows(state, watched.after, sender, message):
+        if isinstance(message, SnapshotChunk) and _follows(state, watched.last_seen, sender, message):
+            # Once an install is under way, a later leader's chunk must not be credited with it.
             if state.installing is None:
                 watched.installing_term = message.vote.term
             return [Line("Chunk", server, (message.vote.term, message.meta.last_log_id.index))]
@@ -220,7 +222,7 @@ class TraceRecorder:
             lines.append(Line("StepDown", server))
         if isinstance(event, SnapshotBuilt) and after.snapshot > before.snapshot:
             lines.append(Line("BuildSnapshot", server, (after.snapshot,)))
-        if not isinstance(event, SnapshotInstalled):
+        if not isinstance(event, SnapshotInstalled):  # the step `Install` includes its own purge
             lines += [Line("Purge", server, (command.upto.index,)) for command in commands if isinstance(command, PurgeLog)]
         return lines
 
@@ -312,6 +314,9 @@ def _steps_down(before: After, after: After, message: Message | None) -> bool:
     became_follower = after.role == "follower" and before.role != "follower"
     if not became_follower or after.term > before.term:
         return False
+    # The steps `Append`, `Chunk` and `Grant` include giving up the role. Here they are recognised by the vote
+    # that they leave: following a leader leaves a vote for a known winner, and granting a vote (which makes
+    # the node step down, see `election._grant_vote`) leaves one for a candidate that has not won yet.
     follows_leader = isinstance(message, AppendRequest | SnapshotChunk) and after.known_to_lead
     grants_vote = isinstance(message, VoteRequest) and not message.pre_vote and not after.known_to_lead
     return not (follows_leader or grants_vote)

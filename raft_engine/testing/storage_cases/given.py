@@ -132,7 +132,9 @@ class Opened(Generic[Store]):
 
 
 def with_reopen(check: Callable[[Store, Callable[[], Store]], None]) -> Callable[[Callable[[], Store]], None]:
-    """Turn a check into a case, as `on_new_store` does. The check also gets a function that reopens the store."""
+    """Turn a check into a case, which opens the store and closes it if the check passes. The check gets the store,
+    and a function that reopens it.
+    """
 
     @wraps(check)
     def case(open_store: Callable[[], Store]) -> None:
@@ -174,5 +176,5 @@ def breaking(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def cases_in(names: Mapping[str, Any], *, without: object = None) -> list[Any]:
-    """Return the `check_` functions among a module's names, in the order of their definitions."""
+    """Return the `check_` functions among a module's names, in the order of their definitions, except `without`."""
     return [case for name, case in names.items() if name.startswith("check_") and case is not without]

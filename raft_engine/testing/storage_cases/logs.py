@@ -2,6 +2,7 @@
 
 `storage_cases/given` has the helpers. `blanks(first, last)` are entries without data, `log_id` and `entry`
 take a term and an index, and `stored` and `membership_entry` take a term, an index and the voters.
+`run` takes the first index of a run and then its term.
 """
 
 from __future__ import annotations
@@ -439,7 +440,7 @@ def check_an_empty_log_can_be_reset(log: LogStorage, reopen: OpenLog) -> None:
     assert log.state().last == log_id(3, 30)
 
 
-# --- logs: what must stay hidden ------------------------------------------------------------------
+# --- logs: kills, refused reads and random use ----------------------------------------------------
 
 
 def check_what_was_synced_is_there_although_nobody_closed_the_log(open_log: OpenLog) -> None:

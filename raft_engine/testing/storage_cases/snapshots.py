@@ -169,7 +169,7 @@ def check_another_snapshot_starts_anew(snapshots: SnapshotStorage) -> None:
 def check_a_damaged_snapshot_is_received_again(snapshots: SnapshotStorage) -> None:
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     data = snapshots.read_chunk(meta, 0, meta.size_bytes)
-    snapshots.build(log_id(1, 11), stored(1, 1, 1), [b"mine"])
+    snapshots.build(log_id(1, 11), stored(1, 1, 1), [b"mine"])  # supersedes the first snapshot
     for position in (0, len(data) // 2, len(data) - 1):
         flipped = data[:position] + bytes([data[position] ^ 1]) + data[position + 1 :]
         assert snapshots.receive(meta, 0, flipped, done=True) == (0, False), position

@@ -134,7 +134,8 @@ def check_a_snapshot_that_nobody_reads_disturbs_nothing(maker: MachineMaker) -> 
 def check_a_restore_that_fails_changes_nothing(maker: MachineMaker) -> None:
     machine = _applied(maker, 10)
     chunks = list(_applied(maker, 50).snapshot())
-    assert refuses(lambda: machine.restore(breaking(chunks[: max(1, len(chunks) // 2)]), log_id(1, 50)), Broken), (
+    first_half = chunks[: max(1, len(chunks) // 2)]
+    assert refuses(lambda: machine.restore(breaking(first_half), log_id(1, 50)), Broken), (
         "the failure of the chunks was swallowed"
     )
     assert list(machine.snapshot()) == list(_applied(maker, 10).snapshot())
@@ -156,11 +157,11 @@ def check_what_it_says_it_has_applied_is_what_it_has(maker: MachineMaker) -> Non
     for upto in (1, 7, 40, 90):
         machine.apply([entry(1, index, maker.data(index)) for index in range(machine.applied().index + 1, upto + 1)])
         machine = maker.restarted(machine)
-        there = machine.applied()
-        assert there.index <= upto
-        assert there in {BEFORE_LOG, log_id(1, there.index)}
-        assert list(machine.snapshot()) == list(_applied(maker, there.index).snapshot())
-        machine.apply([entry(1, index, maker.data(index)) for index in range(there.index + 1, upto + 1)])
+        recovered = machine.applied()
+        assert recovered.index <= upto
+        assert recovered in {BEFORE_LOG, log_id(1, recovered.index)}
+        assert list(machine.snapshot()) == list(_applied(maker, recovered.index).snapshot())
+        machine.apply([entry(1, index, maker.data(index)) for index in range(recovered.index + 1, upto + 1)])
         assert list(machine.snapshot()) == list(_applied(maker, upto).snapshot())
         machine = maker.restarted(machine)
 

@@ -52,8 +52,7 @@ def vitals_of(session: Session, observed: Observation, *, only_judged: bool) -> 
     metrics = ask_each(client.metrics, nodes)
     peer_urls = _peer_urls(session, nodes)
     # With wide output or an explicit --timeout, the user asks for details even if they take long to read.
-    wants_details = session.output.wide or session.flags.timeout is not None
-    is_thorough = wants_details and not only_judged
+    is_thorough = not only_judged and (session.output.wide or session.flags.timeout is not None)
     hashes, hashes_error = _hashes(session, observed, is_thorough=is_thorough)
     metrics_errors = [answer.message for answer in metrics.values() if isinstance(answer, CtlError)]
     judged = Vitals(
